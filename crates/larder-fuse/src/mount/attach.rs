@@ -9,9 +9,9 @@ use crate::mount::mountinfo::DeviceNumber;
 use crate::mount::point::Point;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::AccessTimes;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags};
+use rustix::mount::{FsMountFlags, FsOpenFlags, FsPickFlags, MountAttrFlags, MountFlags, UnmountFlags};
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SocketFlags, SocketType,
 };
@@ -83,18 +83,23 @@ pub(crate) fn mount_directly(point: &Point, options: &FuseOptions) -> Result<Own
     }
     let data = CString::new(data).expect("mount options have no NUL");
     let source = options.source.as_str();
-    // Otherwise, the drive would be read-only at all of its mount points.
-    let flags = flags_of(options).difference(MountFlags::RDONLY);
-    rustix::mount::mount(source, point.held(), "fuse.larder", flags, data.as_c_str())
+    rustix::mount::mount(source, point.held(), "fuse.larder", flags_of(options), data.as_c_str())
         .map_err(|e| Error::io(what(), e.into()))?;
-    // Until someone serves the mount, no program can write there.
     if options.read_only
-        && let Err(error) = remount(point.path(), options)
+        && let Err(error) = allow_writes_elsewhere(point.path())
     {
-        let _ = unmount(point.path(), true);
-        return Err(error);
+        tracing::warn!(%error, "remount failed");
     }
     Ok(device)
+}
+
+/// Makes the file system at `mountpoint` writable, so that other places of it can be. This place stays
+/// read-only. The other order would fail whenever a program tried to write in between.
+fn allow_writes_elsewhere(mountpoint: &Path) -> std::io::Result<()> {
+    let point = Point::open(mountpoint)?;
+    let context = rustix::mount::fspick(CWD, point.held(), FsPickFlags::FSPICK_CLOEXEC)?;
+    rustix::mount::fsconfig_set_flag(&context, "rw")?;
+    Ok(rustix::mount::fsconfig_reconfigure(&context)?)
 }
 
 /// Changes the flags of a mount point. Requires [`may_mount`].
