@@ -42,6 +42,8 @@ pub struct FuseMount {
     /// The first mount point.
     mountpoint: PathBuf,
     device: DeviceNumber,
+    /// The source in the table of mounts.
+    source: PathBuf,
     /// The folder that the mount hides; `None` if it is unknown.
     bare: Option<OwnedFd>,
     view: Arc<View>,
@@ -135,7 +137,7 @@ fn serve(
     let adapter = Adapter(Dispatcher::new(view.clone(), readers.clone()));
     let session = fuser::Session::from_fd(adapter, connection, acl, config).map_err(failed)?;
     let entry = mountinfo::mounted_at(&mountpoint).map_err(failed)?;
-    let device = entry.map(|entry| entry.device).unwrap_or_default();
+    let (device, source) = entry.map(|entry| (entry.device, entry.source)).unwrap_or_default();
     let notices = Notices::new(session.notifier(), view.mount.inodes().clone(), device);
     view.invalidator.connect(notices.clone());
     // Before the first request is answered, because the kernel keeps the answer until it is notified.
@@ -165,8 +167,8 @@ fn serve(
     let mut threads = vec![thread("larder-mount", wait)?];
     threads.extend(start_notifiers(view, notices)?);
     if let Some(second) = second {
-        let supervised =
-            SupervisedMount { minor: device.minor, mountpoint: mountpoint.clone(), again: Vec::new() };
+        let [source, mountpoint] = [&source, &mountpoint].map(PathBuf::clone);
+        let supervised = SupervisedMount { minor: device.minor, source, mountpoint, again: Vec::new() };
         let standby = StandbyClient::start(second, std::process::id(), &supervised)?;
         view.standby.get_or_init(|| standby);
     }
@@ -174,7 +176,8 @@ fn serve(
         threads.push(listen_to_standby(view)?);
     }
     probe_locks(view, device);
-    Ok(FuseMount { mountpoint, device, bare, view: view.clone(), readers, ended, threads, subscription })
+    let view = view.clone();
+    Ok(FuseMount { mountpoint, device, source, bare, view, readers, ended, threads, subscription })
 }
 
 /// Queues notifications of changes through other doors, which then wait for the kernel.
@@ -277,7 +280,7 @@ impl FuseMount {
     /// # Errors
     /// Errors of reading the mount table.
     pub fn places(&self) -> Result<Vec<PathBuf>> {
-        mountinfo::places(self.device).map_err(|e| Error::io("read /proc/self/mountinfo", e))
+        mountinfo::places(self.device, &self.source).map_err(|e| Error::io("read /proc/self/mountinfo", e))
     }
 
     /// Returns true if root made the mount for this process.

@@ -4,10 +4,11 @@
 #![cfg(target_os = "linux")]
 
 use crate::support;
+use crate::support::disk::SmallDisk;
 use crate::support::mount::{can_mount, drive_in_memory};
 use crate::support::process::signal;
 use crate::support::server::{LineProcess, PASSWORD, Place};
-use crate::support::watchdog::{Watchdog, is_mounted};
+use crate::support::watchdog::{Watchdog, detach, is_mounted};
 use crate::support::{is_root, lacking, skip, within};
 use larder_fuse::{FuseMount, FuseOptions};
 use std::collections::BTreeSet;
@@ -290,4 +291,24 @@ fn a_detached_mount_that_ends_spares_the_next_one() {
     ending.join().expect("no panic").expect("the file is committed");
     assert!(is_mounted(&point));
     next.unmount().expect("nothing was written");
+}
+
+#[test]
+fn a_mount_that_ends_spares_the_next_with_its_number() {
+    if !can_mount() {
+        return;
+    }
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let place = Place::new().mounted(LIMIT_S);
+    let server = place.start();
+    signal(server.id(), libc::SIGSTOP);
+    detach(&place.mount());
+    // The kernel gives out the lowest free number, and other tests free some, too.
+    let others: Vec<PathBuf> = (0..8).map(|number| place.path(&format!("disk{number}"))).collect();
+    let _disks: Vec<SmallDisk> = others.iter().cloned().map(SmallDisk::mount).collect();
+    signal(server.id(), libc::SIGCONT);
+    server.stop();
+    assert!(others.iter().all(|other| is_mounted(other)), "another file system was unmounted");
 }

@@ -63,13 +63,15 @@ pub(crate) fn mounted_at(path: &Path) -> std::io::Result<Option<Entry>> {
     Ok(entries()?.into_iter().rfind(|entry| entry.mountpoint == path))
 }
 
-/// Returns the paths at which the file system of `device` is mounted, except where another mount covers it:
-/// an unmount of such a path would remove the other one.
-pub(crate) fn places(device: DeviceNumber) -> std::io::Result<Vec<PathBuf>> {
+/// Returns the paths at which the drive `source` is mounted as `device`, except where another mount covers
+/// it: an unmount of such a path would remove the other one. The number alone is not enough, because the next
+/// file system of any kind gets it after an unmount.
+pub(crate) fn places(device: DeviceNumber, source: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let is_own = |entry: &Entry| entry.device == device && entry.kind == KIND && entry.source == source;
     let mut seen = HashSet::new();
     let mut on_top: Vec<Entry> = entries()?;
     on_top.reverse();
-    on_top.retain(|entry| seen.insert(entry.mountpoint.clone()) && entry.device == device && entry.is_whole);
+    on_top.retain(|entry| seen.insert(entry.mountpoint.clone()) && is_own(entry) && entry.is_whole);
     Ok(on_top.into_iter().rev().map(|entry| entry.mountpoint).collect())
 }
 
@@ -171,7 +173,8 @@ mod tests {
         };
         assert!(is_covered(device("/")), "/proc is mounted there");
         assert!(!is_covered(DeviceNumber::of_fuse(u32::MAX)));
-        assert!(places(device("/proc")).expect("the mount table is read").contains(&"/proc".into()));
+        let of_drive = places(device("/proc"), Path::new("proc")).expect("the mount table is read");
+        assert!(of_drive.is_empty(), "only a drive has places");
     }
 
     #[test]

@@ -57,10 +57,14 @@ impl PassedMount {
         let mountpoint = point.path().to_path_buf();
         let supervised = || -> Result<StandbyClient> {
             let entry = mountinfo::mounted_at(&mountpoint).map_err(failed)?;
-            let device = entry.map(|entry| entry.device).unwrap_or_default();
+            let (device, source) = entry.map(|entry| (entry.device, entry.source)).unwrap_or_default();
             attach::widen_read_ahead(device);
-            let supervised =
-                SupervisedMount { minor: device.minor, mountpoint: mountpoint.clone(), again: request.again };
+            let supervised = SupervisedMount {
+                minor: device.minor,
+                source,
+                mountpoint: mountpoint.clone(),
+                again: request.again,
+            };
             StandbyClient::start(connection.try_clone().map_err(failed)?, request.server, &supervised)
         };
         match supervised() {

@@ -80,8 +80,9 @@ pub fn standby(jitter: fn() -> u32) -> Option<ExitCode> {
     let mut number = || arguments.next()?.to_str()?.parse::<u32>().ok();
     let server = number()?;
     let minor = number()?;
+    let source = PathBuf::from(arguments.next()?);
     let mountpoint = PathBuf::from(arguments.next()?);
-    let supervised = SupervisedMount { minor, mountpoint, again: arguments.collect() };
+    let supervised = SupervisedMount { minor, source, mountpoint, again: arguments.collect() };
     let _ = rustix::thread::set_name(c"mount-stand-in");
     let ended = watch_server(server, &supervised, jitter);
     if supervised.is_of_another() && supervised.places().is_empty() {

@@ -33,7 +33,7 @@ impl StandbyClient {
         let child = Command::new("/proc/self/exe")
             .arg0(NAME)
             .args([server.to_string(), supervised.minor.to_string()])
-            .arg(&supervised.mountpoint)
+            .args([&supervised.source, &supervised.mountpoint])
             .args(&supervised.again)
             .current_dir("/")
             .stdin(Stdio::from(theirs))

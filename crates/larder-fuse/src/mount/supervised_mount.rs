@@ -16,6 +16,8 @@ const AGAIN_PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct SupervisedMount {
     /// The minor device number.
     pub(crate) minor: u32,
+    /// The source in the table of mounts.
+    pub(crate) source: PathBuf,
     /// The first mount point.
     pub(crate) mountpoint: PathBuf,
     /// The arguments with which this program mounts again once the server is back. The mount point follows
@@ -31,7 +33,7 @@ impl SupervisedMount {
 
     /// Returns the mount points that no other mount covers.
     pub(crate) fn places(&self) -> Vec<PathBuf> {
-        mountinfo::places(DeviceNumber::of_fuse(self.minor)).unwrap_or_default()
+        mountinfo::places(DeviceNumber::of_fuse(self.minor), &self.source).unwrap_or_default()
     }
 
     /// Unmounts at the server's request. The server keeps running until the last user of the mount has
@@ -44,10 +46,12 @@ impl SupervisedMount {
 
     /// Ends the mount after the server has finished with it. `lives` is true if the connection still works.
     pub(crate) fn clean_up(&self, lives: bool) {
-        let places = self.places();
-        // Once the connection has ended and is unmounted, another one may have its number.
-        if lives || !places.is_empty() {
+        let mut places = self.places();
+        if lives {
             self.cut();
+        } else {
+            // After an unmount, the next mount of the same drive may have this number.
+            places.retain(|place| crate::is_abandoned(place).unwrap_or(false));
         }
         for place in places {
             let _ = attach::unmount(&place, true);
