@@ -75,8 +75,9 @@ pub(crate) fn empty(status: StatusCode) -> Response<Body> {
     response
 }
 
-/// Charges the body of `response` to `room` until it is sent.
-pub(crate) fn charged(response: Response<Body>, mut room: Reservation) -> Response<Body> {
+/// Charges the body of `response` to `room` until it is sent, if the request has reserved memory.
+pub(crate) fn charged(response: Response<Body>, room: Option<Reservation>) -> Response<Body> {
+    let Some(mut room) = room else { return response };
     let length =
         http_body::Body::size_hint(response.body()).upper().and_then(|bytes| usize::try_from(bytes).ok());
     room.shrink(length.unwrap_or(usize::MAX));

@@ -122,6 +122,8 @@ struct Server {
     append_locks: Arc<rest::AppendLocks>,
     /// The archives that can be downloaded.
     archives: rest::Archives,
+    /// The long changes that go on after their requests.
+    jobs: rest::Jobs,
 }
 
 /// The state that a request can use, with the lane of its user.
@@ -186,7 +188,8 @@ impl Api {
         let projects = ProjectStates::new(team.home(), settings.random)?;
         let append_locks = Arc::default();
         let archives = rest::Archives::default();
-        Ok(Self(Arc::new(Server { team, settings, gate, projects, append_locks, archives })))
+        let jobs = rest::Jobs::default();
+        Ok(Self(Arc::new(Server { team, settings, gate, projects, append_locks, archives, jobs })))
     }
 
     /// Answers a request below `/api/`. `caller` is the result of its authentication. Must run on a tokio
@@ -298,10 +301,7 @@ impl Api {
             Route::Holder => holders::open(service, caller, head).await,
             Route::Ranges => ranges::grant(service, caller, head, body).await,
         };
-        answered.map(|response| match room {
-            Some(room) => answer::charged(response, room),
-            None => response,
-        })
+        answered.map(|response| answer::charged(response, room))
     }
 }
 

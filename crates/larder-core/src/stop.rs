@@ -10,7 +10,7 @@
 use crate::{Error, ErrorKind, Result};
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 thread_local! {
     /// The work that this thread runs now.
@@ -37,6 +37,8 @@ pub struct Stop(Arc<StopState>);
 #[derive(Default)]
 struct StopState {
     is_set: AtomicBool,
+    /// The calls of [`step`] so far.
+    steps: AtomicU64,
     /// Returns true if cancelled work may go on inside [`finish`]. `None` if it always may.
     may_finish: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
@@ -50,7 +52,7 @@ impl Stop {
     /// Creates a flag for work that may [`finish`] while `may_finish` returns true. Each [`check`] of
     /// cancelled work calls it there. It may block, which pauses the work.
     pub fn with_finish(may_finish: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self(Arc::new(StopState { is_set: AtomicBool::new(false), may_finish: Some(Box::new(may_finish)) }))
+        Self(Arc::new(StopState { may_finish: Some(Box::new(may_finish)), ..StopState::default() }))
     }
 
     /// Cancels the work: its next call of [`check`] fails. A flag cannot be reset.
@@ -61,6 +63,11 @@ impl Stop {
     /// Returns true if the flag is set.
     pub fn is_set(&self) -> bool {
         self.0.is_set.load(Ordering::Acquire)
+    }
+
+    /// Returns how far the work is: how often it has called [`step`].
+    pub fn steps(&self) -> u64 {
+        self.0.steps.load(Ordering::Relaxed)
     }
 
     /// Runs `work` on this thread. Until it returns, [`check`] reads this flag.
@@ -105,6 +112,19 @@ pub fn finish<T>(work: impl FnOnce() -> T) -> T {
 pub fn check() -> Result<()> {
     let is_cancelled = CURRENT.with_borrow(|current| current.as_ref().is_some_and(Work::is_cancelled));
     if is_cancelled { Err(Error::new(ErrorKind::Unavailable, "the operation was cancelled")) } else { Ok(()) }
+}
+
+/// Counts a file or folder that the work of this thread begins with, for those who watch its progress.
+///
+/// # Errors
+/// Same as [`check`].
+pub fn step() -> Result<()> {
+    CURRENT.with_borrow(|current| {
+        if let Some(work) = current {
+            work.stop.0.steps.fetch_add(1, Ordering::Relaxed);
+        }
+    });
+    check()
 }
 
 #[cfg(test)]

@@ -81,6 +81,8 @@ pub(super) struct Endpoint {
     pub(super) returns: Returns,
     /// True if it accepts an Idempotency-Key, although its status does not say that it creates something.
     pub(super) is_repeatable: bool,
+    /// True if it becomes a job for clients that do not want to wait.
+    pub(super) may_take_long: bool,
     /// True for the earlier address of another endpoint.
     pub(super) is_deprecated: bool,
     /// Memory that it needs besides a few KiB, in bytes.
@@ -122,6 +124,7 @@ impl Endpoint {
             body_bytes: BODY_BYTES,
             returns: Returns::One(204, None),
             is_repeatable: false,
+            may_take_long: false,
             is_deprecated: false,
             memory_bytes: 0,
             run,
@@ -216,6 +219,11 @@ impl Endpoint {
     /// Says that it accepts an Idempotency-Key, although it does not return 201.
     pub(super) const fn repeatable(self) -> Self {
         Self { is_repeatable: true, ..self }
+    }
+
+    /// Says that it can take so long that clients may prefer a job: see [`super::jobs`].
+    pub(super) const fn as_job(self) -> Self {
+        Self { may_take_long: true, ..self }
     }
 
     /// Returns true if the endpoint accepts an Idempotency-Key, as all do that create something.
@@ -325,7 +333,7 @@ fn parts_of<'a>(own: &'static str, path: &'a str) -> Option<Vec<(&'static str, &
     given.next().is_none().then_some(parts)
 }
 
-fn schema_of<T: ToSchema>(all: &mut Schemas) -> Value {
+pub(super) fn schema_of<T: ToSchema>(all: &mut Schemas) -> Value {
     let name = T::name().into_owned();
     let mut found = vec![(name.clone(), <T as PartialSchema>::schema())];
     T::schemas(&mut found);

@@ -8,6 +8,7 @@
 //!   body while it arrives get what is in `streamed`. `append_locks` says which request appends to an upload.
 //! - `create`, `change` and `page` do what many handlers need: create something once, change what the client
 //!   has read, and return a list in pages. `words` lists the words in JSON values.
+//! - `jobs` lets long changes go on after their request.
 //! - `server` describes the server to strangers.
 //! - `messages` lists the types that devices and commands use, too.
 //! - `openapi` and `docs_page` describe the endpoints, with the forms of `parameters`. `known_query` refuses
@@ -23,6 +24,7 @@ mod create;
 mod docs_page;
 mod endpoint;
 mod files;
+mod jobs;
 mod known_query;
 mod lookup;
 pub mod messages;
@@ -42,6 +44,7 @@ mod words;
 
 pub(crate) use append_locks::AppendLocks;
 pub(crate) use files::archives::Archives;
+pub(crate) use jobs::Jobs;
 
 pub use call::REPLACES;
 pub use files::archives::ChosenFiles;
@@ -175,15 +178,14 @@ impl HttpCall<'_> {
         let queried = head.uri.query().map(|query| [query.as_bytes(), b"\n", &call.body[..]].concat());
         let content = queried.as_deref().unwrap_or(&call.body);
         call.request = call.repeatable(endpoint.method, &head.headers, content)?;
+        if endpoint.may_take_long && jobs::is_preferred(&head.headers) {
+            return jobs::JobRequest { call, run, lane, room }.answer(head).await;
+        }
         let codings = head.headers.get_all(ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes);
         let coding = Coding::accepted(codings);
         let run = move || Ok::<Reply, Failure>(run(&call)?.compressed(coding)?);
         let reply = if head.method.is_safe() { lane.call(run).await? } else { lane.change(run).await? };
-        let response = reply.into_response();
-        Ok(match room {
-            Some(room) => answer::charged(response, room),
-            None => response,
-        })
+        Ok(answer::charged(reply.into_response(), room))
     }
 }
 

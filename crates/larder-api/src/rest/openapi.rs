@@ -2,7 +2,8 @@
 //! <https://spec.openapis.org/oas/v3.1.1.html>
 
 use super::call::{IDEMPOTENCY_KEY, KEY_MAX_BYTES};
-use super::endpoint::{Endpoint, Returns, Schemas};
+use super::endpoint::{Endpoint, Returns, Schemas, schema_of};
+use super::jobs::{JobState, PREFER};
 use super::page;
 use super::parameters::{ParameterFormat, path_schema};
 use http::StatusCode;
@@ -112,6 +113,12 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         let schema = json!({ "type": "string", "minLength": 1, "maxLength": KEY_MAX_BYTES });
         all.push(json!({ "name": IDEMPOTENCY_KEY, "in": "header", "description": about, "schema": schema }));
     }
+    if endpoint.may_take_long {
+        let about = "With `respond-async`, what takes longer than a second goes on as a job.";
+        all.push(
+            json!({ "name": PREFER, "in": "header", "description": about, "schema": { "type": "string" } }),
+        );
+    }
     all
 }
 
@@ -139,6 +146,10 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
             "content": { "application/problem+json": problem },
         },
     });
+    if endpoint.may_take_long {
+        let content = json!({ "application/json": { "schema": schema_of::<JobState>(schemas) } });
+        all["202"] = json!({ "description": "It goes on as a job", "content": content });
+    }
     if matches!(endpoint.returns, Returns::File(_)) {
         all["200"]["content"]["*/*"] = json!({});
         all["206"] = json!({ "description": "A range of the content", "content": { "*/*": {} } });

@@ -110,6 +110,11 @@ impl Reply {
         Ok(Self::new(status, content))
     }
 
+    /// Returns the status.
+    pub(super) fn status(&self) -> StatusCode {
+        self.status
+    }
+
     /// Returns the JSON as a value, or `null` if there is none.
     ///
     /// # Errors

@@ -16,6 +16,8 @@ const READ: &[&str] = &["read"];
 const READ_AND_WRITE: &[&str] = &["read", "write"];
 /// The most names that are read for the folders of an answer. They take some milliseconds.
 const COUNTABLE_MAX: usize = 10_000;
+/// The most entries that are read for the size of a folder. They take about 0.1 s.
+const SUMMED_MAX: usize = 20_000;
 /// The words for [`FileType`].
 const TYPES: [&str; 4] = ["file", "folder", "symlink", "special"];
 
@@ -59,6 +61,9 @@ pub(crate) struct FileEntry {
     size: u64,
     /// The number of entries in a folder. It is null for a file, and while the server does not know it.
     items: Option<usize>,
+    /// The size of all files in and below a folder, in bytes. Only the description of one present folder with
+    /// up to 20,000 files and folders has it; otherwise it is null.
+    total_size: Option<u64>,
     /// The BLAKE3 hash of the content. It is null for a folder, and if the server does not know it: some
     /// seconds after a change of a file with more than some 100 KiB, or longer if it is large; and for a file
     /// with more than 1 TiB of holes. For a content that only a device has, it is the one that the device has
@@ -139,6 +144,12 @@ impl<'a> FileDescriber<'a> {
         self.described(path, node, locks.first())
     }
 
+    /// Does the same, with the size of all files below a folder.
+    pub(crate) fn with_total_size(&self, path: &DrivePath, node: &Node) -> Result<FileEntry> {
+        let total_size = if node.is_folder() { self.drive.total_bytes(node.id, SUMMED_MAX)? } else { None };
+        Ok(FileEntry { total_size, ..self.entry(path, node)? })
+    }
+
     /// Returns a lock that covers everything in a folder, if there is one, for [`FileDescriber::member`].
     pub(crate) fn lock_over(&self, folder: NodeId) -> Result<Option<Lock>> {
         Ok(self.drive.locks().over(self.drive, folder, self.user, 1)?.pop())
@@ -166,6 +177,7 @@ impl<'a> FileDescriber<'a> {
             kind: FileType::of(node.kind),
             size: node.size_bytes(),
             items: self.items(node)?,
+            total_size: None,
             hash: hash.map(|hash| hash.to_string()),
             mime_type,
             modified_at: time::rfc3339(node.mtime),

@@ -8,6 +8,7 @@ mod files;
 mod followers;
 mod hostile;
 mod invites;
+mod jobs;
 mod past;
 mod schedules;
 mod search;

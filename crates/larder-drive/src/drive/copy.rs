@@ -245,7 +245,7 @@ impl<'a> Copier<'a> {
 
     /// Adds the operations that copy one node, without its members, as node `id`.
     fn add(&self, copy: &mut Copy<'_>, source: &Node, id: NodeId, to: Location) -> Result<()> {
-        stop::check()?;
+        stop::step()?;
         if let Some(taken) = &mut copy.taken {
             taken.add(source)?;
         }

@@ -184,6 +184,29 @@ impl Drive {
         }
     }
 
+    /// Returns the size of all files in and below a folder, in bytes, or `None` if there are more than `most`
+    /// entries. A file counts once for each of its names.
+    ///
+    /// # Errors
+    /// Same as [`Drive::list`].
+    pub fn total_bytes(&self, folder: NodeId, most: usize) -> Result<Option<u64>> {
+        let mut folders = vec![folder];
+        let mut left = most;
+        let mut bytes = 0u64;
+        while let Some(folder) = folders.pop() {
+            for entry in self.entries(folder) {
+                let node = entry?.node;
+                if left == 0 {
+                    return Ok(None);
+                }
+                left -= 1;
+                bytes = bytes.saturating_add(node.size_bytes());
+                folders.extend(node.is_folder().then_some(node.id));
+            }
+        }
+        Ok(Some(bytes))
+    }
+
     /// Returns a stamp for each folder, with which a client that has listed it before knows that something
     /// below it has changed since. Take the stamp before the listing: in the other order, a change is missed.
     ///

@@ -3,7 +3,7 @@
 
 use crate::drive::steps::DraftFolder;
 use crate::{Actor, Drive};
-use larder_core::{Error, Location, Node, NodeId, OpId, Result, Timestamp};
+use larder_core::{Error, Location, Node, NodeId, OpId, Result, Timestamp, stop};
 use larder_store::catalog::RawTable;
 use larder_store::{Durability, Op};
 
@@ -88,6 +88,7 @@ impl<'a> RestoreBatches<'a> {
     }
 
     pub(super) fn push(&mut self, op: Op) -> Result<()> {
+        stop::step()?;
         if let Some(folder) = &mut self.folder {
             folder.steps.push(op);
             return if folder.steps.is_full() { folder.store() } else { Ok(()) };

@@ -1,6 +1,7 @@
 //! Makes one change of a batch: finds the nodes that it is about, and commits it.
 
 use super::delta::{FileChange, OnConflict, Operation};
+use super::planned_change::PlannedChange;
 use super::{actor, trash};
 use crate::describe::path_text;
 use crate::rules;
@@ -156,36 +157,80 @@ impl<'a> Change<'a> {
                 let expect = self.expectations(&at, &node);
                 self.write(200, &path, at, expect)
             }
-            Operation::Delete => self.delete(&path),
+            Operation::Delete => self.commit(self.plan_deletion(path)?),
             Operation::Mkdir => self.make_folder(&path),
             Operation::Rename | Operation::Copy => {
-                let to = self.delta.to.as_ref().ok_or_else(|| Error::invalid("to: missing"))?;
-                let to = DrivePath::parse(to)?;
+                let to = self.new_path()?;
                 let entered = self.writer.entered;
                 let there = match &self.delta.to_project {
                     None => None,
                     Some(project) => Some(self.other_project(project)?),
                 };
                 match there.filter(|there| there.number != entered.number) {
-                    None if self.delta.op == Operation::Rename => self.rename(&path, &to),
+                    None if self.delta.op == Operation::Rename => self.commit(self.plan_rename(path, &to)?),
                     there => self.copy(&path, there.as_ref().unwrap_or(entered), &to),
                 }
             }
         }
     }
 
-    fn delete(&self, path: &DrivePath) -> Result<MadeChange> {
-        let (at, node) = self.taken(path)?;
-        let expect = self.expectations(&at, &node);
-        let (parent, name) = at.clone();
-        let op = Op::Unlink { parent, name, what: Unlink::Tree };
-        self.drive.commit(self.actor, expect, vec![op], Durability::Process)?;
+    /// Prepares the change for a commit that it shares with others.
+    ///
+    /// # Errors
+    /// `Invalid` for a change that needs commits of its own; those of [`Change::make`].
+    pub(super) fn plan(&self) -> Result<PlannedChange> {
+        let path = DrivePath::parse(&self.delta.path)?;
+        let is_plain = self.delta.to_project.is_none() && self.delta.parents != Some(true);
+        match self.delta.op {
+            Operation::Delete => self.plan_deletion(path),
+            Operation::Rename if is_plain => self.plan_rename(path, &self.new_path()?),
+            _ => {
+                Err(Error::invalid("atomic: only for delete, and for rename without to_project and parents"))
+            }
+        }
+    }
+
+    /// Describes a planned change after its commit.
+    ///
+    /// # Errors
+    /// Errors of the catalog.
+    pub(super) fn outcome(&self, planned: &PlannedChange) -> Result<MadeChange> {
+        let PlannedChange { ops, path, to, from, node, .. } = planned;
+        if let Some(to) = to {
+            let version = node.version + u64::from(!ops.is_empty());
+            return Ok(
+                MadeChange::new(200, to, node.id).with_version(self.drive, |now| now.version == version)
+            );
+        }
         let Writer { team, entered, .. } = self.writer;
         // A project without a history has none.
-        let gone = self.drive.catalog().deleted(at.0, Some(&at.1))?;
+        let gone = self.drive.catalog().deleted(from.0, Some(&from.1))?;
         let gone = gone.into_iter().rev().find(|gone| gone.node == node.id);
         let deleted_id = gone.map(|gone| trash::sealed_id(team, entered, &gone)).transpose()?;
         Ok(MadeChange { deleted_id, ..MadeChange::new(204, path, node.id) })
+    }
+
+    fn commit(&self, planned: PlannedChange) -> Result<MadeChange> {
+        if !planned.ops.is_empty() {
+            self.drive.commit(
+                self.actor,
+                planned.expect.clone(),
+                planned.ops.clone(),
+                Durability::Process,
+            )?;
+        }
+        self.outcome(&planned)
+    }
+
+    fn new_path(&self) -> Result<DrivePath> {
+        DrivePath::parse(self.delta.to.as_ref().ok_or_else(|| Error::invalid("to: missing"))?)
+    }
+
+    fn plan_deletion(&self, path: DrivePath) -> Result<PlannedChange> {
+        let (from, node) = self.taken(&path)?;
+        let expect = self.expectations(&from, &node);
+        let op = Op::Unlink { parent: from.0, name: from.1.clone(), what: Unlink::Tree };
+        Ok(PlannedChange { expect, ops: vec![op], path, to: None, from, node })
     }
 
     fn make_folder(&self, path: &DrivePath) -> Result<MadeChange> {
@@ -202,27 +247,29 @@ impl<'a> Change<'a> {
         Ok(MadeChange::new(201, &new.path, id).with_version(self.drive, |_| true))
     }
 
-    fn rename(&self, path: &DrivePath, to: &DrivePath) -> Result<MadeChange> {
-        let (from, node) = self.taken(path)?;
-        if path == to {
-            return Ok(MadeChange { version: Some(node.version), ..MadeChange::new(200, path, node.id) });
+    fn plan_rename(&self, path: DrivePath, to: &DrivePath) -> Result<PlannedChange> {
+        let (from, node) = self.taken(&path)?;
+        let mut expect = self.expectations(&from, &node);
+        if path == *to {
+            return Ok(PlannedChange { expect, ops: Vec::new(), path, to: Some(to.clone()), from, node });
         }
         let new = self.new_place(self.writer.entered, to)?;
-        let mut expect = self.expectations(&from, &node);
         expect.push(new.expectation());
-        let replaced = new.old.as_ref().map(|old| old.id);
-        if replaced == Some(node.id) {
-            self.drive.join(self.actor, node.id, from, Destination { expect, ..new.at.into() })?;
-        } else {
-            if replaced.map_or(Ok(false), |old| is_within(self.drive.catalog(), from.0, old))? {
+        let mut ops = Vec::new();
+        let replace = match new.old.map(|old| old.id) {
+            None => Replace::Nothing,
+            // A rename onto another name of the same file would keep both.
+            Some(old) if old == node.id => {
+                ops.push(Op::Unlink { parent: new.at.0, name: new.at.1.clone(), what: Unlink::File });
+                Replace::Nothing
+            }
+            Some(old) if is_within(self.drive.catalog(), from.0, old)? => {
                 return Err(Error::invalid(format!("{to} contains {path}")));
             }
-            let replace = if replaced.is_some() { Replace::Tree } else { Replace::Nothing };
-            let op = Op::Rename { from, to: new.at, replace };
-            self.drive.commit(self.actor, expect, vec![op], Durability::Process)?;
-        }
-        let made = MadeChange::new(200, &new.path, node.id);
-        Ok(made.with_version(self.drive, |now| now.version == node.version + 1))
+            Some(_) => Replace::Tree,
+        };
+        ops.push(Op::Rename { from: from.clone(), to: new.at, replace });
+        Ok(PlannedChange { expect, ops, path, to: Some(new.path), from, node })
     }
 
     /// Copies to a path in the project `there`. For a `rename`, the source is deleted afterwards.

@@ -3,6 +3,7 @@
 //!
 //! - `archives` remembers which files belong to an archive.
 //! - `update` carries out batches of changes: `delta` is one as clients send it, and `change` makes it.
+//!   `together` makes several in one commit, each from a `planned_change`.
 //! - `folder` lists a folder in any order.
 //! - `trash`, `selected`, `versions` and `past` are about the history.
 //! - `events` returns what happened, and follows it.
@@ -15,8 +16,10 @@ pub(super) mod events;
 pub(super) mod folder;
 pub(super) mod found;
 pub(crate) mod past;
+mod planned_change;
 pub(super) mod search;
 pub(super) mod selected;
+mod together;
 pub(super) mod trash;
 pub(super) mod update;
 pub(super) mod versions;
@@ -55,11 +58,11 @@ pub(crate) fn one(call: &ApiCall) -> Outcome {
     let state = past::chosen(&query)?;
     let entered = enter(call, ProjectAction::Read)?;
     let path = path_in_url(call.param("path"))?;
-    let node = match state {
-        None => entered.drive.resolve(&path)?,
-        Some(state) => entered.drive.state_to_restore(&path, state)?.node,
-    };
-    Ok(Reply::ok(&FileDescriber::new(&call.team, &entered, call.by()?).entry(&path, &node)?))
+    let describer = FileDescriber::new(&call.team, &entered, call.by()?);
+    Ok(Reply::ok(&match state {
+        None => describer.with_total_size(&path, &entered.drive.resolve(&path)?)?,
+        Some(state) => describer.entry(&path, &entered.drive.state_to_restore(&path, state)?.node)?,
+    }))
 }
 
 /// Enters the project that the path names. For a device with selective sync, its rules filter the drive, as

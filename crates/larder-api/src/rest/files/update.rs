@@ -1,5 +1,5 @@
-//! Applies a batch of changes. Each is a separate commit, and a refused one does not stop the others.
-//! `delta` is what the client sends, and `change` makes one of them.
+//! Applies a batch of changes. Each is a separate commit, and a refused one does not stop the others, unless
+//! the client wants one commit for all. `delta` is what the client sends, and `change` makes one of them.
 //!
 //! If a client repeats an interrupted request with the same Idempotency-Key, its commits are recognised by
 //! their ids, and no change is applied twice. Refused changes before the last applied one are not tried
@@ -7,7 +7,7 @@
 
 use super::change::{Change, MadeChange, Writer};
 use super::delta::{FileChange, Operation};
-use super::{actor, enter};
+use super::{actor, enter, together};
 use crate::failure::Failure;
 use crate::rest::call::ApiCall;
 use crate::rest::create::once;
@@ -33,6 +33,9 @@ const CHANGES_MAX: usize = 1000;
 pub(crate) struct FileChanges {
     /// 1 to 1,000 changes, which are made in this order.
     deltas: Vec<FileChange>,
+    /// True to make all of them in one commit, or none: the problem of one is then that of the request. Only
+    /// for `delete` and `rename` within the project, with paths of which none is in another one.
+    atomic: Option<bool>,
 }
 
 /// The results of a batch.
@@ -89,7 +92,7 @@ impl FileResult {
 
 /// Carries out the changes of the request.
 pub(crate) fn update(call: &ApiCall) -> Outcome {
-    let FileChanges { deltas } = call.json()?;
+    let FileChanges { deltas, atomic } = call.json()?;
     if deltas.is_empty() || deltas.len() > CHANGES_MAX {
         return Err(Failure::invalid("deltas", format_args!("expected 1 to {CHANGES_MAX}")));
     }
@@ -97,7 +100,11 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
         let entered = enter(call, ProjectAction::Write)?;
         let writer = Writer { team: &call.team, entered: &entered, by: call.by()? };
         let batch = Batch { writer, ids };
-        let results = batch.carry_out(&deltas)?;
+        let results = if atomic == Some(true) {
+            batch.carry_out_together(&deltas)?
+        } else {
+            batch.carry_out(&deltas)?
+        };
         // Some changes have left this to the end.
         entered.drive.settle()?;
         Ok(Reply::ok(&FileResults { results }))
@@ -117,13 +124,27 @@ impl Batch<'_> {
         let mut results = Vec::with_capacity(deltas.len());
         for (place, delta) in deltas.iter().enumerate() {
             // Cancelled only between changes: each is made completely or not at all.
-            stop::check()?;
+            stop::step()?;
             let op_id = self.ids.map(|ids| ids.id(place as u64));
             let outcome =
                 if place < settled { self.earlier(delta, op_id) } else { self.change(delta, op_id) };
             results.push(FileResult::new(delta, outcome));
         }
         Ok(results)
+    }
+
+    fn carry_out_together(&self, deltas: &[FileChange]) -> Result<Vec<FileResult>> {
+        let Writer { entered, by, .. } = self.writer;
+        let op_id = self.ids.map(|ids| ids.id(0));
+        let made = if self.is_done(&deltas[0], op_id)? {
+            deltas.iter().map(MadeChange::earlier).collect()
+        } else {
+            self.writer.check_access(entered)?;
+            let actor = Actor { op_id, ..actor(entered, by) };
+            let changes = deltas.iter().map(|delta| Change::new(self.writer, &actor, delta));
+            together::make(&entered.drive, &actor, &changes.collect::<Result<Vec<_>>>()?)?
+        };
+        Ok(deltas.iter().zip(made).map(|(delta, made)| FileResult::new(delta, Ok(made))).collect())
     }
 
     /// Returns true if an earlier request has made the change with this id.

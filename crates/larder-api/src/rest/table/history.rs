@@ -1,8 +1,9 @@
-//! The endpoints about the history of files, which `table` lists.
+//! The endpoints about the history of files and about long changes, which `table` lists.
 
-use crate::rest::access::Access::{self, Project};
+use crate::rest::access::Access::{self, Project, Writer};
 use crate::rest::endpoint::Endpoint;
 use crate::rest::files::{past, selected, trash, update, versions};
+use crate::rest::jobs;
 use crate::rest::parameters::ParameterFormat::{Needed, Text, Time};
 use larder_team::ProjectAction;
 
@@ -20,7 +21,8 @@ pub(super) const RESTORE_MANY: Endpoint =
         .about("Restores many deleted files at once: some, or all by a user, on a device or in a time.")
         .takes::<selected::DeletionsToRestore>()
         .takes_up_to(update::BODY_BYTES, update::MEMORY_BYTES)
-        .returns::<selected::RestoredFiles>(200);
+        .returns::<selected::RestoredFiles>(200)
+        .as_job();
 pub(super) const DELETE_AGAIN: Endpoint =
     Endpoint::new("DELETE", "/api/projects/{project}/trash/restore", WRITE, selected::take_back)
         .about("Deletes again what the last restore of many files brought back.")
@@ -30,7 +32,8 @@ pub(super) const RESTORE_DELETED: Endpoint =
         .about("Restores a deleted file, or a folder with what was deleted with it.")
         .query(&[("to", Text, "Another path for it, which must be free.")])
         .returns::<trash::RestoredFile>(200)
-        .repeatable();
+        .repeatable()
+        .as_job();
 pub(super) const PURGE_DELETED: Endpoint =
     Endpoint::new("DELETE", "/api/projects/{project}/trash/{id}", MANAGE, trash::purge)
         .about("Deletes a file for good that was deleted before, or a folder with its contents.");
@@ -51,7 +54,16 @@ pub(super) const RESTORE_VERSION: Endpoint =
         .about("Brings back an earlier version. The present one becomes an earlier one.")
         .takes::<versions::VersionToRestore>()
         .returns::<trash::RestoredFile>(200)
-        .repeatable();
+        .repeatable()
+        .as_job();
+pub(super) const SHOW_JOB: Endpoint = Endpoint::new("GET", "/api/jobs/{id}", Writer, jobs::one)
+    .about("Returns how far a long change of the caller is, and its answer once it has ended.")
+    .returns::<jobs::JobState>(200)
+    .at_length();
+pub(super) const CANCEL_JOB: Endpoint = Endpoint::new("POST", "/api/jobs/{id}/cancel", Writer, jobs::cancel)
+    .about("Cancels a long change of the caller. Its answer says what it has done.");
+pub(super) const REMOVE_JOB: Endpoint = Endpoint::new("DELETE", "/api/jobs/{id}", Writer, jobs::remove)
+    .about("Forgets a long change of the caller, and cancels it unless it has ended.");
 pub(super) const LIST_MOMENTS: Endpoint =
     Endpoint::new("GET", "/api/projects/{project}/moments", READ, past::moments)
         .about("Returns when something changed below a folder, as far back as the history goes.")

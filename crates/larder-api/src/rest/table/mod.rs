@@ -31,11 +31,12 @@ const FOLDER: Endpoint = Endpoint::new("GET", "/api/projects/{project}/entries",
     .returns::<folder::FolderPage>(200)
     .at_length();
 const CHANGES: Endpoint = Endpoint::new("POST", "/api/projects/{project}/changes", WRITE, update::update)
-    .about("Adds, replaces, deletes and renames files. Each change succeeds or fails alone.")
+    .about("Adds, replaces, deletes and renames files: each alone, or all together.")
     .takes::<update::FileChanges>()
     .takes_up_to(update::BODY_BYTES, update::MEMORY_BYTES)
     .returns::<update::FileResults>(200)
-    .repeatable();
+    .repeatable()
+    .as_job();
 
 pub(super) static ENDPOINTS: &[Endpoint] = &{
     let mut all = [OF_SYNC[0]; OTHERS.len() + OF_SYNC.len()];
@@ -271,6 +272,9 @@ const OTHERS: &[Endpoint] = &[
     history::PURGE_VERSION,
     history::RESTORE_VERSION,
     history::LIST_MOMENTS,
+    history::SHOW_JOB,
+    history::CANCEL_JOB,
+    history::REMOVE_JOB,
     Endpoint::new("GET", "/api/projects/{project}/events", READ, events::list)
         .about("Returns what happened in a project since a cursor, in order.")
         .query(&[

@@ -37,7 +37,7 @@ const READ_FILES: Row = [401, 0, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
 const WRITE_FILES: Row = [401, 403, 0, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 
 /// The endpoints. Members leave in the last row.
-const EXPECTED: [(&str, Row); 109] = [
+const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/openapi.json", OPEN),
     ("GET /api/docs", OPEN),
     ("GET /api/server", OPEN),
@@ -110,6 +110,9 @@ const EXPECTED: [(&str, Row); 109] = [
     ("DELETE /api/projects/{project}/versions", MANAGE),
     ("POST /api/projects/{project}/versions/restore", WRITE_FILES),
     ("GET /api/projects/{project}/moments", READ_FILES),
+    ("GET /api/jobs/{id}", UPLOAD),
+    ("POST /api/jobs/{id}/cancel", UPLOAD),
+    ("DELETE /api/jobs/{id}", UPLOAD),
     ("GET /api/projects/{project}/events", READ_FILES),
     ("GET /api/projects/{project}/ws", READ_FILES),
     ("GET /api/events", READ),
@@ -190,7 +193,7 @@ fn each_endpoint_answers_each_caller_as_listed() {
     let callers: Vec<_> = [stranger, reader, writer].into_iter().chain(users).collect();
     // A body that no endpoint takes: the caller is checked before it.
     let body = json!({ "wrong": SECRET });
-    for (line, expected) in EXPECTED {
+    for &(line, expected) in EXPECTED {
         let ask = |caller: Result<&Caller, AuthError>| {
             let user = caller.map_or("stranger", |caller| &caller.user);
             let line = line.replace("{project}", &project).replace("{caller}", user);

@@ -1,7 +1,7 @@
 //! Changes of files over REST, in batches.
 
 use super::files::{UPDATE, content, names, read, statuses, update};
-use super::{KEY, caller, ok};
+use super::{KEY, caller, ok, send};
 use crate::support::{World, actor, name};
 use larder_core::NodeId;
 use larder_drive::{Actor, LockRequest};
@@ -182,4 +182,52 @@ fn an_interrupted_batch_goes_on_where_it_was() {
     world.commit(ops);
     assert_eq!(statuses(&update(&world, &ann, &[KEY], &deltas)), [412, 204, 201]);
     assert_eq!(names(&read(&world, &ann, "files-paginated")), ["x", "y"]);
+}
+
+#[test]
+fn an_atomic_batch_is_one_commit_or_none() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let folder = world.folder(ROOT, "folder");
+    let mut deltas = vec![json!({ "op": "delete", "path": "old" })];
+    world.put(ROOT, "old", b"old");
+    for number in 1..1000 {
+        world.put(ROOT, &format!("f{number}"), b"");
+        deltas
+            .push(json!({ "op": "rename", "path": format!("f{number}"), "to": format!("folder/f{number}") }));
+    }
+    let together = |deltas: &[Value]| {
+        let body = json!({ "atomic": true, "deltas": deltas });
+        let key = deltas.last().map(Value::to_string).unwrap_or_default();
+        send(&world, Ok(&ann), &format!("POST {UPDATE}"), &[(KEY.0, &key)], &body)
+    };
+    for (last, status, kind) in [
+        (json!({ "op": "delete", "path": "missing" }), 404, "not-found"),
+        (json!({ "op": "delete", "path": "f999", "if_version": 99 }), 412, "conflict"),
+        (json!({ "op": "delete", "path": "folder" }), 400, "invalid"),
+        (json!({ "op": "rename", "path": "f999", "to": "folder/f1" }), 400, "invalid"),
+        (json!({ "op": "mkdir", "path": "new" }), 400, "invalid"),
+    ] {
+        together(&[&deltas[..999], &[last]].concat()).is_problem(status, kind);
+    }
+    let moved = || world.drive.list(folder.id, None, 2000).expect("the folder is listed").len();
+    assert_eq!(moved(), 0);
+
+    let answer = together(&deltas);
+    assert_eq!((&statuses(&answer)[..2], moved()), (&[204, 200][..], 999));
+    assert!(answer.json()["results"][0]["deleted_id"].is_string());
+    assert_eq!(statuses(&together(&deltas)), statuses(&answer), "a repeated request");
+}
+
+#[test]
+fn a_folder_has_the_size_of_all_files_below_it() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let folder = world.folder(ROOT, "a");
+    world.put(ROOT, "outside", b"1");
+    world.put(folder.id, "one", b"22");
+    world.put(world.folder(folder.id, "b").id, "two", b"4444");
+    let size = |path: &str| read(&world, &ann, &format!("files/{path}?meta"))["total_size"].clone();
+    assert_eq!(json!(["", "a", "a/b", "a/one"].map(size)), json!([7, 6, 4, null]));
+    assert_eq!(world.drive.total_bytes(folder.id, 2).expect("the folder is read"), None);
 }

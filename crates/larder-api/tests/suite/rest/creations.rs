@@ -22,13 +22,14 @@ const TESTED_ELSEWHERE: [&str; 5] = [
 
 /// Requests that create nothing, or nothing that could be there twice. A new one belongs here only if that is
 /// true for it, too.
-const NO_CREATIONS: [&str; 16] = [
+const NO_CREATIONS: &[&str] = &[
     // Their answers are not remembered: see docs/decisions/0281-log-ins-are-not-remembered.md.
     "/api/auth/login",
     "/api/auth/totp",
     "/api/auth/logout",
     "/api/projects/{project}/restore",
     "/api/projects/{project}/owner",
+    "/api/jobs/{id}/cancel",
     "/api/projects/{project}/entries/lookup",
     // A second archive of the same files does no harm.
     "/api/projects/{project}/archives",

@@ -50,6 +50,7 @@ fn a_file_is_described_as_the_caller_sees_it() {
         "type": "file",
         "size": 7,
         "items": null,
+        "total_size": null,
         "hash": ChunkId::of(b"picture").to_string(),
         "mime_type": "image/jpeg",
         "modified_at": "2026-01-01T00:00:00Z",

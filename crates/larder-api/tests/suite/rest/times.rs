@@ -32,8 +32,8 @@ fn other_times(value: &Value) -> Vec<&Value> {
 }
 
 /// Answers without times: the description itself, and the limits that only a running server has.
-const WITHOUT_TIMES: [&str; 4] =
-    ["/api/openapi.json", "/api/people", "/api/server", "/api/sync/bandwidth/limit"];
+const WITHOUT_TIMES: &[&str] =
+    &["/api/jobs/{id}", "/api/openapi.json", "/api/people", "/api/server", "/api/sync/bandwidth/limit"];
 
 /// Sends a request that must succeed, and checks its answer.
 #[track_caller]
