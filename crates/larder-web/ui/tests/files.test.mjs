@@ -72,6 +72,26 @@ test("changes of others appear without losing the selection", async () => {
   assertNoFaults(page);
 });
 
+test("a folder says its size, and a long copy how far it is", async () => {
+  const page = await openFolder("Large", ["a"]);
+  await page.getByText("1 item · 7 B").waitFor();
+  // Each round doubles the folder: 131,072 entries take some seconds.
+  const deltas = [{ op: "mkdir", path: "Large/tree" }];
+  for (let round = 0; round < 17; round++) {
+    deltas.push({ op: "copy", path: "Large/tree", to: "Large/half" });
+    deltas.push({ op: "rename", path: "Large/half", to: `Large/tree/${round}` });
+  }
+  await server.send("POST", "/api/projects/home/changes", { body: { deltas } });
+  await row(page, "tree").click({ button: "right" });
+  await page.getByRole("menuitem", { name: "Copy to" }).click();
+  await page.getByRole("button", { name: "Copy here" }).click();
+  await page.getByText(/Still working: [\d,]+ items so far/).waitFor();
+  await page.getByRole("button", { name: "Cancel" }).waitFor();
+  await page.getByText("Copied to “Large”").waitFor({ timeout: 120_000 });
+  await row(page, "tree (2)").waitFor();
+  assertNoFaults(page);
+});
+
 test("a viewer has no commands that the server would refuse", async () => {
   const ben = await server.addUser("ben", "viewer");
   await server.put("read.txt");

@@ -50,8 +50,11 @@ export function changeHeaders(): Record<string, string> {
  * Throws a `Problem` if the server refuses, and one with status 0 if it cannot be reached.
  */
 export async function call<Answer>(method: string, path: string, request: Request = {}): Promise<Answer> {
-  const text = await (await send(method, path, request)).text();
-  return (text ? JSON.parse(text) : undefined) as Answer;
+  const response = await send(method, path, request);
+  const text = await response.text();
+  const answer = text ? JSON.parse(text) : undefined;
+  const isJob = response.headers.has("Preference-Applied");
+  return isJob ? (await import("./jobs")).answerOf(answer) : answer;
 }
 
 /** Returns the content of a text file, like `call`. */
@@ -64,7 +67,7 @@ async function send(method: string, path: string, request: Request): Promise<Res
   const isChange = method !== "GET";
   const headers: Record<string, string> = {
     Accept: request.accept ?? "application/json",
-    ...(isChange ? changeHeaders() : {}),
+    ...(isChange ? { ...changeHeaders(), Prefer: "respond-async" } : {}),
   };
   if (request.password) headers.Authorization = `Basic ${base64(`${me()?.user}:${request.password}`)}`;
   if (request.code) headers["Larder-Code"] = request.code;

@@ -2,7 +2,7 @@
 
 import { Show } from "solid-js";
 import { isDetailed, toggleDetails } from "../details/shown";
-import { number } from "../format";
+import { number, size } from "../format";
 import { Icon } from "../parts/icon";
 import { openMenu } from "../parts/menu";
 import { me } from "../session/session";
@@ -10,6 +10,7 @@ import { words } from "../words";
 import type { Commands } from "./commands";
 import { Crumbs, folderName } from "./crumbs";
 import type { Folder } from "./folder";
+import { createTotalSize } from "./total-size";
 
 const texts = words({
   en: {
@@ -43,6 +44,7 @@ interface HeadProps {
 export function FolderHead(props: HeadProps) {
   /** The latest change by another user. */
   const latest = () => [...props.folder.fresh().values()].findLast(({ who }) => who && who !== me()?.user);
+  const bytes = createTotalSize(() => props.folder.address());
 
   return (
     <header class="head">
@@ -93,6 +95,7 @@ export function FolderHead(props: HeadProps) {
       </div>
       <p class="small dim row wrap">
         <Show when={props.folder.total() !== undefined}>{texts().items(props.folder.total()!)}</Show>
+        <Show when={bytes()}>{(bytes) => ` · ${size(bytes())}`}</Show>
         <Show when={latest()}>
           {(change) => (
             <span class="tag now">

@@ -8,10 +8,17 @@ import { Icon } from "./icon";
 const shownFor = 10_000;
 
 const texts = words({
-  en: { undo: "Undo", undone: "Undone", close: "Close", offline: "The server cannot be reached." },
+  en: {
+    undo: "Undo",
+    undone: "Undone",
+    cancel: "Cancel",
+    close: "Close",
+    offline: "The server cannot be reached.",
+  },
   de: {
     undo: "Rückgängig",
     undone: "Rückgängig gemacht",
+    cancel: "Abbrechen",
     close: "Schließen",
     offline: "Der Server ist nicht erreichbar.",
   },
@@ -21,6 +28,8 @@ interface Message {
   text: string;
   hint?: string;
   undo?: () => Promise<void>;
+  /** Ends the work that the message is about. */
+  cancel?: () => void;
   isProblem?: boolean;
 }
 
@@ -32,6 +41,15 @@ let lastUndo: Message["undo"];
 export function report(text: string, undo?: () => Promise<void>) {
   lastUndo = undo;
   show({ text, undo });
+}
+
+/** Shows how far long work is, until `endProgress` or another message. */
+export function reportProgress(text: string, cancel: () => void) {
+  show({ text, cancel });
+}
+
+export function endProgress() {
+  if (message()?.cancel) setMessage(undefined);
 }
 
 /** Shows why something failed. */
@@ -60,7 +78,7 @@ export function undoLast() {
 
 export function MessageHost() {
   return (
-    <div class="toasts" role="status" aria-live="polite">
+    <div class="toasts" role="status" aria-live="polite" aria-busy={Boolean(message()?.cancel)}>
       <Show when={message()}>
         {(shown) => (
           <div class="toast" classList={{ problem: shown().isProblem }}>
@@ -73,6 +91,11 @@ export function MessageHost() {
             <Show when={shown().undo}>
               <button class="btn" onClick={undoLast}>
                 {texts().undo}
+              </button>
+            </Show>
+            <Show when={shown().cancel}>
+              <button class="btn" onClick={() => shown().cancel?.()}>
+                {texts().cancel}
               </button>
             </Show>
             <button class="btn icon" aria-label={texts().close} onClick={() => setMessage(undefined)}>
