@@ -8,7 +8,7 @@
 //! A folder in which files are still being replaced then stays behind. It waits longer each time, and the
 //! longer the larger its files are, up to [`BUSY_MAX`]. The contents in between are coalesced and never sent.
 //! But it goes along if the folder that rests may refer to its files: if all its changes are older, or if it
-//! has new or removed names that are.
+//! has new or removed names.
 //!
 //! All other folders rest together, so that a copy or a build is not slowed down, and wait at most
 //! [`NEW_MAX`].
@@ -106,13 +106,20 @@ impl Cut {
         Ok(!self.left.is_empty() && folders_of(entry, outbox)?.iter().any(|id| self.left.contains(id)))
     }
 
-    /// Takes those folders along in which there is a change of names before entry `end`: what is being sent
-    /// may refer to a new file.
-    fn take_names(&mut self, end: u64, outbox: &dyn Outbox) -> Result<()> {
+    /// Takes those folders along that have new or removed names, because what is sent may refer to them.
+    /// Their place in the outbox says nothing: a later write moves the entry of a new file to the end.
+    ///
+    /// Returns true if there are any. The end is then open again, because their entries are not claimed.
+    ///
+    /// # Errors
+    /// Errors from the index.
+    pub(super) fn take_names(&mut self, outbox: &dyn Outbox) -> Result<bool> {
+        let before = self.left.len();
+        let end = self.end.unwrap_or(u64::MAX);
         let mut number = 0;
         for _ in 0..PAGES_MAX {
             if self.left.is_empty() || number >= end {
-                return Ok(());
+                break;
             }
             let page = outbox.queued(number, PUSHED_MAX)?;
             number = page.last().map_or(end, |last| last.number + 1);
@@ -125,8 +132,12 @@ impl Cut {
                 }
             }
         }
-        self.left.clear();
-        Ok(())
+        if number < end {
+            self.left.clear();
+        }
+        let has_taken = self.left.len() < before;
+        self.end = self.end.filter(|_| !has_taken);
+        Ok(has_taken)
     }
 }
 
@@ -198,7 +209,6 @@ impl Activity {
                 cut.left.extend(*place);
             }
         }
-        cut.take_names(newest.unwrap_or(0), outbox)?;
         let goes = |place: &FolderKey| place.is_none_or(|folder| !cut.left.contains(&folder));
         let sent = self.places.iter_mut().filter(|(place, _)| goes(place));
         sent.for_each(|(_, changes)| changes.waits_since = None);

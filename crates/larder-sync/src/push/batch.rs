@@ -32,16 +32,27 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Searches `outbox` from its beginning for at most `len_max` entries.
+    /// Searches `outbox` from its beginning for at most `len_max` entries. If there are any, folders to
+    /// which they may refer no longer stay behind.
     ///
     /// # Errors
     /// Errors from the index.
     pub(super) fn next(
         outbox: &dyn Outbox,
         deferrals: &mut Deferrals,
-        cut: &Cut,
+        cut: &mut Cut,
         len_max: usize,
     ) -> Result<Self> {
+        loop {
+            let batch = Self::search(outbox, deferrals, cut, len_max)?;
+            // Each further turn has fewer folders that stay behind.
+            if batch.entries.is_empty() || !cut.take_names(outbox)? {
+                return Ok(batch);
+            }
+        }
+    }
+
+    fn search(outbox: &dyn Outbox, deferrals: &mut Deferrals, cut: &Cut, len_max: usize) -> Result<Self> {
         let mut batch = Self::default();
         let mut waiting = DeferredEntries::default();
         let mut number = 0;

@@ -33,7 +33,7 @@ impl Uploader {
                 return Ok(claimed);
             }
         }
-        if cut.end.is_none() {
+        while cut.end.is_none() {
             self.mirror.claim_all(&batch.held)?;
             cut.end = Some(self.mirror.queue_len()?.sent);
             *batch = Batch::next(&*self.mirror, deferrals, cut, len_max)?;

@@ -207,6 +207,38 @@ fn an_index_is_not_sent_before_the_files_that_it_names() {
 }
 
 #[test]
+fn a_catalogue_does_not_overtake_photos_in_a_busy_folder() {
+    let device = Device::new();
+    let [photos, catalogue] =
+        ["photos", "catalogue"].map(|folder| Program { random: None, ..Program::new(&device, folder) });
+    photos.write("notes", b"1", true);
+    catalogue.write("index", b"", true);
+    device.push();
+    let edit_notes = || {
+        for _ in 0..50 {
+            photos.write("notes", b"1", true);
+            device.push_due(Duration::from_millis(100));
+        }
+    };
+    edit_notes();
+    let [photos_folder, catalogue_folder] = [photos.folder, catalogue.folder];
+    *device.server.on_commit.lock() = Some(Box::new(move |server: &KvCatalog| {
+        let there = state(server, photos_folder);
+        let named = newest(&state(server, catalogue_folder), "index");
+        assert!((1..=named).all(|number| there.contains_key(&number.to_string())), "{named} of {there:?}");
+    }));
+    for number in 1..=5 {
+        photos.write(&number.to_string(), b"photo", false);
+        catalogue.write("index", b"1", true);
+        // This moves the photo behind the catalogue in the outbox.
+        photos.write(&number.to_string(), b"tags", true);
+        edit_notes();
+        assert_eq!(newest(&state(&device.server.catalog, catalogue.folder), "index"), number);
+    }
+    device.settle(&[]);
+}
+
+#[test]
 fn an_index_comes_after_many_files_and_before_removals() {
     let device = Device::new();
     let program = Program { random: None, ..Program::new(&device, "folder") };
