@@ -7,6 +7,7 @@
 #![cfg(target_os = "linux")]
 
 pub mod editors;
+pub mod moments;
 pub mod order;
 pub mod postgres;
 pub mod sqlite;
