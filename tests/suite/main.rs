@@ -47,6 +47,7 @@ mod people {
 mod mounts {
     mod below;
     mod fsx;
+    mod id_mapped;
     mod neighbours;
     mod overlay;
     mod pjdfstest;

@@ -28,7 +28,7 @@ pub(crate) struct Adapter(pub(crate) Dispatcher);
 
 impl Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        kernel::configure(config, self.0.view.owners.are_checked());
+        kernel::configure(config, self.0.view.owners.are_checked(), self.0.view.allows_idmap);
         Ok(())
     }
 
@@ -100,10 +100,10 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         rdev: u32,
-        _: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        let by = self.0.named(req, parent, name);
+        let by = self.0.named(req, parent, name).owned_by(Some(owner));
         let wanted = WantedNode { mode, umask, device: rdev };
         let op = self.0.operation(Op::Mknod, parent, req);
         self.0.reply(op, reply, move |view| view.make_node(&by, wanted));
@@ -116,19 +116,19 @@ impl Filesystem for Adapter {
         name: &OsStr,
         mode: u32,
         umask: u32,
-        _: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        let by = self.0.named(req, parent, name);
+        let by = self.0.named(req, parent, name).owned_by(Some(owner));
         let mode = new_mode(mode, umask);
         let op = self.0.operation(Op::Mkdir, parent, req);
         self.0.reply(op, reply, move |view| view.make(&by, MakeKind::Folder, mode));
     }
 
-    fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, to: &Path, _: Owner, reply: ReplyEntry) {
-        let by = self.0.named(req, parent, name);
+    fn symlink(&self, req: &Request, ino: INodeNo, name: &OsStr, to: &Path, user: Owner, reply: ReplyEntry) {
+        let by = self.0.named(req, ino, name).owned_by(Some(user));
         let kind = MakeKind::Symlink(to.as_os_str().as_bytes().to_vec());
-        let op = self.0.operation(Op::Symlink, parent, req);
+        let op = self.0.operation(Op::Symlink, ino, req);
         let mode = new_mode(0o777, 0);
         self.0.reply(op, reply, move |view| view.make(&by, kind, mode));
     }
@@ -159,10 +159,10 @@ impl Filesystem for Adapter {
         to: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
-        _: Option<Owner>,
+        owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let by = self.0.named(req, from, name);
+        let by = self.0.named(req, from, name).owned_by(owner);
         let new_name = new_name.to_owned();
         let op = self.0.operation(Op::Rename, from, req);
         let flags = flags.bits();
@@ -191,10 +191,10 @@ impl Filesystem for Adapter {
         umask: u32,
         flags: i32,
         _: bool,
-        _: Owner,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
-        let by = self.0.named(req, parent, name);
+        let by = self.0.named(req, parent, name).owned_by(Some(owner));
         let op = self.0.operation(Op::Create, parent, req);
         let mode = new_mode(mode, umask);
         self.0.reply(op, reply, move |view| view.create(&by, mode, flags));

@@ -62,10 +62,11 @@ fn timestamp(time: TimeOrNow, now: Timestamp) -> Timestamp {
 }
 
 impl View {
-    /// Returns the user who makes the request. The kernel leaves the ids out only if a mount maps them, which
-    /// this one does not allow.
+    /// Returns the user who makes the request. The kernel leaves the ids out if the mount allows ID-mapped
+    /// ones. A user who is not found then has no rights beyond those that the kernel has checked.
     pub(crate) fn actor(&self, req: &Request) -> Actor {
-        let [uid, gid] = [req.uid(), req.gid()].map(|id| id.unwrap_or(NO_ID));
+        let ids = req.uid().zip(req.gid()).or_else(|| procfs::ids_of(req.pid()));
+        let (uid, gid) = ids.unwrap_or((NO_ID, NO_ID));
         Actor::of_mount(self.mount.number(), uid, gid)
     }
 

@@ -66,6 +66,9 @@ pub struct FuseOptions {
     /// Otherwise, everything belongs to the user who mounts, and everyone with access to the mount may do
     /// whatever the drive accepts.
     pub default_permissions: bool,
+    /// ID-mapped mounts can be made of this one, with `default_permissions` and since Linux 6.12. The kernel
+    /// then no longer names the user of a request, who is looked up in /proc.
+    pub allow_idmap: bool,
     /// The mount is read-only.
     pub read_only: bool,
     /// Set-id bits and file capabilities take effect, as on a local disk. Requires root. Safe only if
@@ -113,6 +116,7 @@ impl Default for FuseOptions {
             source,
             allow_other: root,
             default_permissions: true,
+            allow_idmap: false,
             read_only: false,
             suid: false,
             dev: false,

@@ -4,7 +4,7 @@ use crate::errno::FuseResult;
 use crate::owners::Owners;
 use crate::replies::nothing;
 use crate::view::View;
-use fuser::FileAttr;
+use fuser::{FileAttr, Owner};
 use larder_core::{ErrorKind, Name, Node, NodeContent, NodeId};
 use larder_drive::{Actor, MakeKind, NewMode, RenameFlags};
 use std::ffi::{OsStr, OsString};
@@ -26,6 +26,16 @@ pub(crate) struct NameArguments {
     /// The folder, or the file if the name is that of an extended attribute.
     pub(crate) ino: u64,
     pub(crate) name: OsString,
+}
+
+impl NameArguments {
+    /// Takes the owner that the kernel names for a new node. An ID-mapped mount changes it.
+    pub(crate) fn owned_by(mut self, owner: Option<Owner>) -> Self {
+        if let Some(Owner { uid, gid }) = owner {
+            self.actor = Actor { uid, gid, ..self.actor };
+        }
+        self
+    }
 }
 
 /// The arguments of mknod(2).

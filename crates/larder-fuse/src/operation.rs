@@ -128,7 +128,7 @@ impl Dispatcher {
         requests.begin();
         self.readers.take();
         let arrived = clock.monotonic();
-        let user = self.actor(req).uid;
+        let user = req.uid().unwrap_or(u32::MAX);
         Operation { op, ino: ino.0, user, pid: req.pid(), requests, clock, arrived }
     }
 

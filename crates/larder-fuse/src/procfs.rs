@@ -85,6 +85,14 @@ pub(crate) fn has_group(tid: u32, group: u32) -> bool {
     groups.split_ascii_whitespace().any(|listed| listed.parse() == Ok(group))
 }
 
+/// Returns the user and the group with which thread `tid` uses files; `None` if it is not visible here.
+pub(crate) fn ids_of(tid: u32) -> Option<(u32, u32)> {
+    let status = std::fs::read_to_string(proc_dir(tid).join("status")).ok()?;
+    // The real, effective and saved ids come first.
+    let id = |name| field(&status, name)?.split_ascii_whitespace().nth(3)?.parse().ok();
+    id("Uid:").zip(id("Gid:"))
+}
+
 /// Returns a field of the status of a process.
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)

@@ -42,6 +42,8 @@ pub(crate) struct View {
     pub(crate) refused_threads: Mutex<HashSet<u32>>,
     pub(crate) requests: Arc<Requests>,
     pub(crate) owners: Owners,
+    /// See [`FuseOptions::allow_idmap`].
+    pub(crate) allows_idmap: bool,
     /// Carries out the commands of users.
     pub(crate) command: Option<FolderCommand>,
     /// Commands whose answers were not read yet, by the user and the thread.
@@ -73,6 +75,7 @@ impl View {
             refused_threads: Mutex::default(),
             requests: options.requests.clone(),
             owners: Owners::of(options),
+            allows_idmap: options.allow_idmap,
             command: options.command,
             commands: Mutex::default(),
             standby: OnceLock::new(),

@@ -188,7 +188,7 @@ pub struct ProviderOptions {
 #[derive(Args, Debug, Clone, Default)]
 pub struct MountOptions {
     /// Mount options as in mount(8): ro, allow_other, noexec, suid, dev, sync, noatime, strictatime,
-    /// nonempty, default_permissions; remount changes those of an existing mount
+    /// nonempty, default_permissions, allow_idmap; remount changes those of an existing mount
     #[arg(short = 'o', long = "options", value_name = "OPTIONS", value_delimiter = ',')]
     pub options: Vec<String>,
 }

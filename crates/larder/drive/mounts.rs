@@ -306,6 +306,10 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
         match option {
             "allow_other" => parsed.allow_other = true,
             "default_permissions" => parsed.default_permissions = true,
+            "allow_idmap" => {
+                parsed.allow_idmap = true;
+                parsed.default_permissions = true;
+            }
             "ro" | "rw" => parsed.read_only = option == "ro",
             // mount(8) does not pass `suid` and `dev` on, because they are its defaults.
             "suid" | "nosuid" | "allow_suid" => parsed.suid = option != "nosuid",

@@ -41,11 +41,14 @@ const WANTED: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
     // The drive applies the umask, unless a default ACL replaces it.
     .union(InitFlags::FUSE_DONT_MASK);
 
-/// Requests the features. If `checks` is true, the kernel checks permissions.
-pub(crate) fn configure(config: &mut KernelConfig, checks: bool) {
+/// Requests the features. If `checks` is true, the kernel checks permissions. Only then it can allow
+/// ID-mapped mounts.
+pub(crate) fn configure(config: &mut KernelConfig, checks: bool, allows_idmap: bool) {
+    let mut wanted = WANTED;
     // With this feature, the kernel enforces ACLs, and modes as well.
-    let acls = if checks { InitFlags::FUSE_POSIX_ACL } else { InitFlags::empty() };
-    let has = (WANTED | acls) & config.capabilities();
+    wanted.set(InitFlags::FUSE_POSIX_ACL, checks);
+    wanted.set(InitFlags::FUSE_ALLOW_IDMAP, checks && allows_idmap);
+    let has = wanted & config.capabilities();
     if config.add_capabilities(has).is_err() || config.set_max_write(WRITE_MAX_BYTES).is_err() {
         tracing::warn!("kernel refused features that it offered");
     }

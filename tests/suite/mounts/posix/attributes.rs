@@ -9,7 +9,7 @@ use larder_store::{Catalog, KvCatalog};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
 use rustix::io::Errno;
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -198,6 +198,22 @@ fn access_times_show_at_once_and_an_unmount_stores_them() {
     assert!(read > uploaded.atime.0);
     drop(mount);
     assert_eq!(catalog.node(uploaded.id).expect("the file exists").atime.0, read);
+}
+
+#[test]
+fn a_read_with_o_noatime_leaves_the_access_time() {
+    let Some(mount) = TestMount::new() else { return };
+    for (name, flags) in [("usual", 0), ("quiet", libc::O_NOATIME)] {
+        let before = mount.upload(name, b"x").atime.0;
+        let file = File::options().read(true).custom_flags(flags).open(mount.path(name));
+        let file = file.expect("the file opens");
+        assert_eq!(std::io::read_to_string(&file).expect("the file is read"), "x");
+        // The kernel asks for the attributes again after a change.
+        set_mode(&mount, name, 0o600);
+        let stat = file.metadata().expect("the file exists");
+        let after = stat.atime() * 1_000_000_000 + stat.atime_nsec();
+        assert_eq!(after == before, flags == libc::O_NOATIME, "{name}");
+    }
 }
 
 /// Returns true if the kernel asks for birth times: FUSE_STATX, since Linux 6.6.

@@ -1,7 +1,7 @@
 //! Tests open flags, offsets, memory maps, and files that lose their names while they are open.
 
 use super::{errno, raw};
-use crate::support::mount::TestMount;
+use crate::support::mount::{TestMount, unannounced};
 use crate::support::soon;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
@@ -82,6 +82,18 @@ fn appending_handles_never_overwrite_one_another() {
     }
     let expected: String = (0..100).map(|i| format!("a{i:03}b{i:03}")).collect();
     assert_eq!(fs::read_to_string(&path).expect("the file is read"), expected);
+}
+
+#[test]
+fn an_append_at_an_outdated_offset_overwrites_nothing() {
+    let Some(mount) = TestMount::new() else { return };
+    fs::write(mount.path("log"), "one").expect("the file is written");
+    mount.upload_as(&unannounced(), "log", b"one two");
+    let mut file = OpenOptions::new().append(true).open(mount.path("log")).expect("the file opens");
+    file.write_all(b" three").expect("the file is written");
+    drop(file);
+    let stored = mount.drive().node(mount.node("log")).expect("the file is committed");
+    assert_eq!(stored.size_bytes(), "one two three".len() as u64);
 }
 
 #[test]
