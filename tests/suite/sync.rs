@@ -354,3 +354,17 @@ fn a_full_disk_loses_nothing_and_a_later_run_goes_on() {
     other.sync(&[]);
     assert_same(&one, &other);
 }
+
+#[test]
+fn a_long_run_shows_its_progress_on_a_terminal() {
+    if let Some(why) = lacking(false, &["script"]) {
+        return skip(&why);
+    }
+    let place = Place::new();
+    let server = place.start();
+    let device = Device::new(server.address());
+    fs::write(device.path("film"), larder_testkit::Random::seeded().bytes(3 << 20)).expect("it is written");
+    let slow = device.command(&["--limit-up", "1MiB/s"]);
+    let done = process::run(&mut process::on_terminal(&slow), LIMIT_S).ok();
+    assert!(done.stdout.contains("Synchronising"), "{done}");
+}

@@ -1,4 +1,4 @@
-//! `larder sync` on an overlay file system, such as that of a container.
+//! `larder sync` on an overlay file system, such as that of a container, and above other disks.
 
 use super::{DAV, Device, LIMIT_S, limited_by};
 use crate::support::disk::text;
@@ -40,4 +40,23 @@ fn files_of_an_overlay_are_synchronised() {
     for (name, content) in [("services", "lower\n"), ("new", "upper\n")] {
         assert_eq!(server.client().ok("GET", &format!("{DAV}/{name}"), &[], b"").text(), content);
     }
+}
+
+#[test]
+fn a_disk_that_is_left_out_is_named_and_ends_a_run_with_1() {
+    if !is_root() {
+        return skip("only root can mount a disk");
+    }
+    let place = Place::new();
+    let server = place.start();
+    let device = Device::new(server.address());
+    let disk = device.path("disk");
+    fs::create_dir(&disk).expect("the folder is created");
+    let script = r#"mount -t tmpfs none "$0" && touch "$0/file" && exec "$@""#;
+    let options = ["--mount", "sh", "-c", script, text(&disk)];
+    let run = || process::run(&mut limited_by("unshare", &options, &device.command(&[])), LIMIT_S);
+    let done = run();
+    assert!(done.code() == 1 && done.stdout.contains("Left out: disk: something is mounted"), "{done}");
+    device.write(".larderignore", "/disk\n");
+    run().ok();
 }

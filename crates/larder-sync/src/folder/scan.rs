@@ -233,8 +233,12 @@ impl Scanner<'_> {
     ) -> Option<bool> {
         let found = match entry.find() {
             Ok(found) if self.root.has(&found) => found,
-            Ok(_) => {
-                scan.mounted.insert(path());
+            Ok(found) => {
+                if self.filter.excludes(&path(), found.kind == FileType::Directory) {
+                    scan.excluded += 1;
+                } else {
+                    scan.mounted.insert(path());
+                }
                 return None;
             }
             Err(e) => {

@@ -57,7 +57,7 @@ impl Summary {
 
     /// Returns true if a later run alone will not help.
     pub fn needs_user(&self) -> bool {
-        !self.failed.is_empty() || !self.warnings.is_empty()
+        !self.failed.is_empty() || !self.warnings.is_empty() || !self.mounted.is_empty()
     }
 }
 

@@ -242,7 +242,9 @@ fn described(summary: &Summary) -> String {
         lines.push(format!("Left to a later run: {others}, which --json lists"));
     }
     lines.extend(summary.warnings.iter().map(|warning| format!("Warning: {warning}")));
-    lines.extend(summary.mounted.iter().map(|path| format!("Left out: {path}: something is mounted there")));
+    lines.extend(summary.mounted.iter().map(|path| {
+        format!("Left out: {path}: something is mounted there; if that is meant, name it in .larderignore")
+    }));
     if summary.excluded > 0 {
         lines.push(format!("Left out by patterns: {} here", count(summary.excluded, "item")));
     }
