@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Configuration file for all users of the machine.
-const SYSTEM_FILE: &str = "/etc/larder/larder.toml";
+pub const SYSTEM_FILE: &str = "/etc/larder/larder.toml";
 /// Default of `--reader-deadline`, in seconds.
 const READER_DEADLINE_S: u32 = 30;
 /// Maximum of `--reader-deadline`, in seconds.

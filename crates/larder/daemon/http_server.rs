@@ -5,6 +5,7 @@ use crate::actor;
 use crate::bandwidth::limit_table::LimitTable;
 use crate::bandwidth::limiter::Limiter;
 use crate::bandwidth::user_limits::user_limiter;
+use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
 use crate::http::auth::basic::Auth;
 use crate::http::auth::rates::RequestRates;
@@ -218,6 +219,11 @@ fn cannot_listen(address: SocketAddr, error: io::Error) -> Error {
             ErrorKind::Conflict,
             "another program uses this port: stop it, or choose another one with --listen. If it is a drive \
              that you tried, `sudo larder up --service` makes that the drive of the service",
+        ),
+        io::ErrorKind::AddrInUse if std::path::Path::new(SERVICE_DATA).exists() => (
+            ErrorKind::Conflict,
+            "another program uses this port, perhaps the service: `sudo larder status` shows that, and \
+             `larder mount ADDRESS` its files. A second drive needs another port, with --listen",
         ),
         io::ErrorKind::AddrInUse => (
             ErrorKind::Conflict,

@@ -123,9 +123,9 @@ fn with_helper_installed(script: &str) {
         std::fs::copy(shipped("mount.larder"), installed.join(name)).expect("the file is copied");
     }
     std::os::unix::fs::symlink(LARDER, installed.join("larder")).expect("the link is made");
-    // The watchdog runs in the namespace, too, because the mount is invisible outside. umount -f aborts the
-    // connection.
+    // The watchdog runs in the namespace, because only there it sees the mount. umount -f aborts that.
     let prelude = "set -eux; cd $PLACE; mount --bind sbin /usr/sbin; mkdir data mnt home
+        refused() { if \"$@\"; then exit 1; fi; }
         watch() { s=0; while [ $s -lt 100 ]; do kill -0 $$ || exit 0; sleep 1; s=$((s + 1)); done
             umount -f mnt; umount -l mnt; }
         watch >/dev/null 2>&1 &
@@ -154,7 +154,7 @@ fn fstab_line_mounts_and_unmounts() {
         echo kept > mnt/file
         su nobody -s /bin/sh -c "cat $PLACE/mnt/file" | grep -q kept
         umount mnt
-        ! findmnt mnt
+        refused findmnt mnt
         # umount(8) does not wait for the process of the mount, which has the data directory a moment longer;
         # mount(8) does.
         mount -T fstab mnt
@@ -170,13 +170,13 @@ fn helper_mounts_read_only_and_refuses_unknown_options() {
         r#"
         mount -t larder "$PLACE/data" mnt -o ro
         findmnt -n -o OPTIONS mnt | grep -q ro
-        ! touch mnt/file
+        refused touch mnt/file
         umount mnt
         code=0; mount -t larder "$PLACE/data" mnt -o nonsense || code=$?
         [ "$code" = 32 ]
         code=0; mount.larder "$PLACE/data" || code=$?
         [ "$code" = 1 ]
-        ! findmnt mnt
+        refused findmnt mnt
         "#,
     );
 }
@@ -189,7 +189,7 @@ fn mount_options_change_by_remounting() {
         echo kept > mnt/file
         mount -o remount,ro mnt
         findmnt -n -o OPTIONS mnt | grep -q '^ro,.*noexec'
-        ! touch mnt/file
+        refused touch mnt/file
         grep -q kept mnt/file
 
         # A read changes an old access time, unless the options say otherwise.
@@ -202,7 +202,7 @@ fn mount_options_change_by_remounting() {
         [ "$(stat -c %X mnt/file)" -gt 5 ]
 
         exec 3>>mnt/file
-        ! mount -o remount,ro mnt
+        refused mount -o remount,ro mnt
         exec 3>&-
         umount mnt
         "#,
@@ -216,7 +216,7 @@ fn fstab_can_allow_set_id_programs_and_devices() {
         export LIBMOUNT_FSTAB="$PLACE/fstab"
         echo "$PLACE/data $PLACE/mnt larder suid,dev 0 0" > fstab
         mount mnt
-        ! findmnt -n -o OPTIONS mnt | grep -e nosuid -e nodev
+        findmnt -n -o OPTIONS mnt | refused grep -e nosuid -e nodev
         umount mnt && mount -o nosuid mnt
         findmnt -n -o OPTIONS mnt | grep nosuid | grep -v nodev
         umount mnt
@@ -239,11 +239,11 @@ fn fstab_lines_mount_a_server_or_one_of_its_projects() {
         findmnt mnt
         echo kept > mnt/home/file
         umount -R mnt
-        ! findmnt mnt
+        refused findmnt mnt
         mount -T fstab mnt
         grep -q kept mnt/home/file
         larder umount mnt
-        ! findmnt mnt
+        refused findmnt mnt
         [ -z "$(ls -A mnt)" ]
 
         echo "$url/home $PLACE/mnt larder nofail,_netdev 0 0" > fstab

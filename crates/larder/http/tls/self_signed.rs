@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 /// The certificate in the data directory.
-const CERT: &str = "tls-cert.pem";
+pub const CERT: &str = "tls-cert.pem";
 /// Its private key.
 const KEY: &str = "tls-key.pem";
 /// Addresses outside of every local network. Sources: RFC 5737 and RFC 3849.

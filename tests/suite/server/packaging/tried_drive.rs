@@ -5,7 +5,9 @@ use super::with_helper_installed;
 /// Makes a machine with the users `anna` and `larder`, whose systemd only writes down what it is asked, after
 /// it has run the script `stop` for a service that ends.
 const MACHINE: &str = r#"
-    mkdir lib programs
+    mkdir lib programs etc etc.work
+    mount -t overlay overlay -o lowerdir=/etc,upperdir=etc,workdir=etc.work /etc
+    rm -rf /etc/larder
     mount --bind lib /var/lib
     cp /etc/passwd passwd
     echo "anna:x:64001:64001::$PLACE/home:/bin/sh" >> passwd
@@ -29,14 +31,37 @@ fn a_tried_drive_becomes_that_of_the_service() {
         larder up --no-mount --daemon --listen 127.0.0.1:0
         larder status --json | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' > pid
         larder up --service
-        ! kill -0 $(cat pid)
+        # It may not have been reaped yet.
+        refused grep "^State:.[^Z]" /proc/$(cat pid)/status
         [ "$(stat -c %U /var/lib/larder /var/lib/larder/segments | sort -u)" = larder ]
         [ ! -e home/.local/share/larder ]
         [ "$(tail -1 asked)" = "enable --now larder.service" ]
 
         # Root means this drive from now on.
-        ! larder admin stats > refused 2>&1
+        refused larder admin stats > refused 2>&1
         grep -q "sudo -u larder" refused
+        "#,
+    );
+}
+
+#[test]
+fn the_service_shuts_no_machine_out_of_a_tried_drive() {
+    on_machine(
+        r#"
+        larder up --no-mount --daemon --listen 127.0.0.1:0 --tls-self-signed
+        larder status --json | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' > pid
+        refused larder up --service 2> refused
+        grep -e "--listen 0.0.0.0" refused
+        kill -0 $(cat pid)
+
+        (umask 077; larder up --service --listen 0.0.0.0)
+        as_anna() { setpriv --reuid 64001 --regid 64001 --clear-groups env -i HOME=/nonexistent "$@"; }
+        [ "$(as_anna /bin/cat /etc/larder/larder.toml)" = 'listen = "0.0.0.0:4918"' ]
+
+        # Its former owner is not sent to make a second drive.
+        cp /usr/sbin/larder /etc/larder/program
+        refused as_anna /etc/larder/program status 2> refused
+        grep "sudo larder status" refused
         "#,
     );
 }

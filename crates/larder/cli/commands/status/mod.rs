@@ -141,6 +141,12 @@ fn tried(store: &StoreSettings, answer: &Value) -> String {
 /// Prints the state of the servers of a machine that has no drive, and where nothing is mounted.
 fn print_servers(context: &CliContext) -> Result<ExitCode> {
     let servers = servers::all(context);
+    // Only root can look into it.
+    if servers.is_empty() && Path::new(SERVICE_DATA).exists() && !rustix::process::geteuid().is_root() {
+        let what = "you have no drive of your own, and are not logged in at a server";
+        let advice = "`sudo larder status` shows the service, and `larder mount ADDRESS` its files";
+        return Err(Error::not_found(what).advise(advice));
+    }
     if servers.is_empty() {
         let what = "this machine has no drive, and is not logged in at a server";
         let advice = "`larder mount ADDRESS` shows the files of a server, and `larder up` makes a drive here";

@@ -21,7 +21,7 @@ pub struct UpArgs {
     /// Mount point [default: ~/Larder]
     dir: Option<PathBuf>,
     /// Let the system service serve the drive from now on, also after a restart. Needs sudo; the drive moves
-    /// to /var/lib/larder
+    /// to /var/lib/larder, and --listen becomes a setting of the service
     #[arg(long, conflicts_with = "dir")]
     service: bool,
     /// Serve only
@@ -40,7 +40,7 @@ impl UpArgs {
     /// Errors from opening the drive, the listening socket and the mount point.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.service {
-            return service::take_over(context).map(|()| ExitCode::SUCCESS);
+            return service::take_over(context, self.server.listen).map(|()| ExitCode::SUCCESS);
         }
         if self.no_mount {
             return serve(context, &self.server, None);

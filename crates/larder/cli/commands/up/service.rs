@@ -4,13 +4,16 @@
 use crate::actor::home_of;
 use crate::cli::context::CliContext;
 use crate::cli::systemd::{SERVICE, Unit};
+use crate::config::SYSTEM_FILE;
 use crate::config::paths::{SERVICE_DATA, holds_drive};
 use crate::control::client;
 use crate::control::protocol::ControlRequest;
 use crate::control::status::StatusAnswer;
+use crate::http::tls::self_signed;
 use larder_core::{Error, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,12 +22,12 @@ use std::process::Command;
 const USER: &str = "larder";
 
 /// Moves the drive of the user who runs sudo to the service, and starts that, now and at each start of the
-/// machine.
+/// machine. `listen` goes to its configuration.
 ///
 /// # Errors
 /// `Denied` without root; `NotFound` if there is no drive or no service; `Exists` if the service has a drive
-/// with files; errors from stopping, moving and starting.
-pub fn take_over(context: &CliContext) -> Result<()> {
+/// with files; `Invalid` if other machines would lose the drive; errors from stopping, moving and starting.
+pub fn take_over(context: &CliContext, listen: Option<SocketAddr>) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Err(Error::denied("only root can do this: run `sudo larder up --service`"));
     }
@@ -44,6 +47,7 @@ pub fn take_over(context: &CliContext) -> Result<()> {
     let tried = tried.canonicalize().map_err(|e| Error::io(tried.display().to_string(), e))?;
     let place = Path::new(SERVICE_DATA);
     check_unused(place)?;
+    configure(listen, &tried)?;
     service.control(&["stop"])?;
     stop(context, &tried)?;
     put_aside(place)?;
@@ -55,13 +59,46 @@ pub fn take_over(context: &CliContext) -> Result<()> {
     }
     run("chown", &["-R", &format!("{USER}:"), SERVICE_DATA])?;
     service.control(&["enable", "--now"])?;
+    let address = address(context).unwrap_or_else(|| "127.0.0.1:4918".to_owned());
     let line = format!(
         "The service has the drive now, in {SERVICE_DATA}, with all files, users and passwords.\n\
-         Next     `larder mount 127.0.0.1:4918` shows the files in ~/Shared\n         \
-         `sudo larder status` shows the service, and /etc/larder/larder.toml has its settings"
+         Next     `larder mount {address}` shows the files in ~/Shared\n         \
+         `sudo larder status` shows the service, and {SYSTEM_FILE} has its settings"
     );
     context.print(&line, &json!({ "data": SERVICE_DATA, "was": tried.display().to_string() }));
     Ok(())
+}
+
+/// Writes `listen` to the configuration of the service. Without it, checks that no other machine is shut out:
+/// a drive has a certificate once it has let them in. It does not know on which address that was.
+fn configure(listen: Option<SocketAddr>, tried: &Path) -> Result<()> {
+    let (text, is_new) = match std::fs::read_to_string(SYSTEM_FILE) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => (String::new(), true),
+        read => (read.map_err(|e| Error::io(SYSTEM_FILE, e))?, false),
+    };
+    let is_listen = |line: &&str| line.split_once('=').is_some_and(|(key, _)| key.trim() == "listen");
+    let Some(listen) = listen else {
+        if text.lines().any(|line| is_listen(&line)) || !tried.join(self_signed::CERT).exists() {
+            return Ok(());
+        }
+        let advice = "add `--listen 0.0.0.0` to let them in, or `--listen 127.0.0.1` to keep them out";
+        return Err(Error::invalid("other machines may use this drive").advise(advice));
+    };
+    if is_new {
+        // The user of the service has to read it, whatever the umask is.
+        run("install", &["-D", "-m", "644", "/dev/null", SYSTEM_FILE])?;
+    }
+    let others: String = text.split_inclusive('\n').filter(|line| !is_listen(line)).collect();
+    let text = format!("listen = \"{listen}\"\n{others}");
+    std::fs::write(SYSTEM_FILE, text).map_err(|e| Error::io(SYSTEM_FILE, e))
+}
+
+/// Returns the address of the running service. Links that are made there begin with it.
+fn address(context: &CliContext) -> Option<String> {
+    let store = context.store_in(Some(SERVICE_DATA.into())).ok()?;
+    let answer = client::ask_running(&store, &ControlRequest::Status { path: None }).ok()??;
+    let url = client::decoded::<StatusAnswer>(&answer).ok()?.url?;
+    url.strip_suffix("/dav/home/").map(str::to_owned)
 }
 
 /// Returns the data directory of the user who runs sudo.
