@@ -26,8 +26,8 @@ pub struct InviteArgs {
 enum InviteCommand {
     /// Make an invitation, whose link is shown only once
     Create {
-        /// Name or id of the project
-        project: String,
+        /// Name or id of the project [default: the only one]
+        project: Option<String>,
         /// What those who join may do: owners manage the project, editors read and write, viewers only read
         #[arg(
             long,
@@ -46,8 +46,8 @@ enum InviteCommand {
     },
     /// List the invitations that can still be accepted
     List {
-        /// Name or id of the project
-        project: String,
+        /// Name or id of the project [default: the only one]
+        project: Option<String>,
     },
     /// End an invitation; those who have joined stay members
     Revoke {
@@ -98,22 +98,24 @@ impl InviteArgs {
             _ => server,
         };
         let server = server.find(context)?;
-        let invites =
-            |project: &str| -> Result<String> { Ok(format!("{}/invites", server.project(project)?)) };
+        let invites = |project: Option<String>| -> Result<String> {
+            let project = project.map_or_else(|| server.only_project(), Ok)?;
+            Ok(format!("{}/invites", server.project(&project)?))
+        };
         match command {
             InviteCommand::Create { project, role, expires, uses } => {
                 let expires = expiry(expires.as_deref())?;
                 let new = json!({ "role": role.name(), "expires": expires, "uses": uses });
-                let mut created = server.ask("POST", &invites(&project)?, Some(new))?;
+                let mut created = server.ask("POST", &invites(project)?, Some(new))?;
                 let note = server.complete_link(&mut created);
                 context.show(&created, |invite: InviteEntry| created_invite(&invite, note))?;
             }
             InviteCommand::List { project } => {
-                let invites = Value::Array(server.list(&invites(&project)?)?);
+                let invites = Value::Array(server.list(&invites(project)?)?);
                 context.show(&invites, |invites: Vec<InviteEntry>| listed(&invites))?;
             }
             InviteCommand::Revoke { project, id } => {
-                server.ask("DELETE", &format!("{}/{}", invites(&project)?, encoded(&id)), None)?;
+                server.ask("DELETE", &format!("{}/{}", invites(Some(project))?, encoded(&id)), None)?;
                 context.show(&json!({ "id": id }), |_: Value| format!("Removed {id}\n"))?;
             }
             InviteCommand::Accept { link } => {
