@@ -3,6 +3,7 @@
 use crate::support::process::{self, on_terminal};
 use crate::support::server::{LARDER, PASSWORD, Place};
 use crate::support::watchdog::Watchdog;
+use crate::support::world::{MIB, World};
 use crate::support::{lacking, skip, soon};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -67,4 +68,67 @@ fn one_command_shows_the_files_of_a_server_on_a_new_machine() {
     assert!(state.stdout.contains(", connected") && state.stdout.contains("all sent"), "{state}");
     process::run(&mut at_home(&device, &["umount", &shared]), LIMIT_S).ok();
     server.stop();
+}
+
+#[test]
+fn a_mount_with_swapped_arguments_makes_no_drive() {
+    let place = Place::new();
+    let [empty, photos] = ["empty", "photos"].map(|name| place.path(name).display().to_string());
+    [&empty, &photos].iter().for_each(|folder| std::fs::create_dir(folder).expect("it is created"));
+    std::fs::write(place.path("photos/beach.jpg"), "sand").expect("the file is written");
+    let url = "https://127.0.0.1:1/home";
+    let swapped = process::run(&mut at_home(&place, &["mount", &empty, url]), LIMIT_S);
+    assert!(swapped.code() == 2 && swapped.stderr.contains(&format!("mount {url} {empty}`")), "{swapped}");
+    let ordinary = process::run(&mut at_home(&place, &["mount", &photos, &empty]), LIMIT_S);
+    assert!(ordinary.code() == 2 && ordinary.stderr.contains("an ordinary folder"), "{ordinary}");
+    let names = [empty, photos].map(|folder| std::fs::read_dir(folder).expect("it is listed").count());
+    assert_eq!(names, [0, 1]);
+}
+
+#[test]
+fn two_addresses_of_one_server_are_one_log_in() {
+    let place = Place::new().with(&["--tls-self-signed"]);
+    let server = place.start();
+    let device = Place::new();
+    let port = server.address().port();
+    let addresses = [format!("https://127.0.0.1:{port}"), format!("https://localhost:{port}")];
+    let asked = process::run(&mut at_home(&device, &["login", &addresses[0]]), LIMIT_S).stderr;
+    let fingerprint = &asked[asked.rfind("sha256:").expect("it is named")..][.."sha256:".len() + 64];
+    for address in &addresses {
+        let login = ["login", address, "--user", "admin", "--password-stdin", "--fingerprint", fingerprint];
+        process::start(&mut at_home(&device, &login)).feed(PASSWORD.as_bytes()).finish(LIMIT_S).ok();
+    }
+    let notes = device.path("notes");
+    std::fs::create_dir(&notes).expect("the folder is created");
+    process::run(at_home(&device, &["sync"]).arg(&notes).arg("home/notes"), LIMIT_S).ok();
+    server.stop();
+}
+
+#[test]
+fn answers_have_the_numbers_that_people_expect() {
+    let Some(world) = World::new() else { return };
+    let stats = world.home.run(&["admin", "stats"], LIMIT_S).ok();
+    assert!(!stats.stdout.lines().any(|line| line.starts_with("Files") && line.ends_with('1')), "{stats}");
+    let mut client = world.server().client();
+    for folder in ["trip", "films"] {
+        client.ok("MKCOL", &format!("/dav/home/{folder}"), &[], b"");
+        client.ok("PUT", &format!("/dav/home/{folder}/one"), &[], &world.random_bytes(3 * MIB));
+    }
+    client.ok("DELETE", "/dav/home/trip", &[], b"");
+    let deleted = world.home.run(&["deleted"], LIMIT_S).ok();
+    assert!(deleted.stdout.contains("trip") && !deleted.stdout.contains("0 B"), "{deleted}");
+    let users = world.home.run(&["user", "list"], LIMIT_S).ok();
+    assert!(!users.stdout.contains("0 B"), "{users}");
+
+    let device = world.device_with(&["--limit-down", "1KiB/s"]);
+    let pinned = device.place.run(&["pin", &device.path("films").display().to_string()], LIMIT_S).ok();
+    assert!(pinned.stdout.contains("MiB will be fetched"), "{pinned}");
+    // There is only one mount, and one project.
+    for command in ["pause", "resume"] {
+        device.place.run(&[command], LIMIT_S).ok();
+    }
+    for command in [["share", "list"], ["invite", "create"], ["invite", "list"]] {
+        world.home.run(&command, LIMIT_S).ok();
+    }
+    world.end(vec![device]);
 }

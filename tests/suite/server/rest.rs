@@ -101,6 +101,7 @@ fn an_admin_names_a_project_as_its_members_do() {
     let about = ["audit", "--project", "letters"];
     assert_eq!(here(&about), there(&about));
     let events = here(&about)["events"].clone();
+    assert_eq!(there(&["project", "add", "team", "--quota", "5KiB"])["quota"], 5120);
     assert_eq!([&events[0]["event"], &events[1]["event"]], ["project-changed", "project-added"]);
     server.stop();
     place.assert_no_panic();

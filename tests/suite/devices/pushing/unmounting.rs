@@ -40,3 +40,18 @@ fn unmounting_sends_what_waits_or_says_what_is_left() {
     device.mount(&world);
     world.end(vec![device]);
 }
+
+#[test]
+fn a_shutdown_sends_what_waits() {
+    let Some(world) = World::new() else { return };
+    let device = world.device();
+    // A large file that is written again and again would wait for minutes.
+    let mut content = Vec::new();
+    for _ in 0..20 {
+        content = world.random_bytes(MIB / 4);
+        device.write("database", &content);
+    }
+    device.stop();
+    assert!(world.get("database") == content);
+    world.end(Vec::new());
+}

@@ -188,6 +188,7 @@ fn documented_transfers_are_requested_reported_and_followed() {
     });
     check_fields(&requested, &documented);
     assert_eq!(requested["file"]["size"], 1_024_000);
+    assert_eq!(requested["transfer_info"].get("source_device_id"), Some(&Value::Null), "the server has it");
     assert_eq!(event("download_requested")["file_path"], "/documents/report.pdf");
     let pending = owner.ok("GET", "/api/projects/home/transfers?status=pending", &[], b"").json();
     assert_eq!(pending["items"][0]["id"], requested["download_id"]);
@@ -206,8 +207,10 @@ fn documented_transfers_are_requested_reported_and_followed() {
     });
     check_fields(&seen, &documented);
     assert_eq!((&seen["status"], &seen["percent_complete"]), (&json!("in_progress"), &json!(99)));
+    assert!(seen.get("eta_seconds").is_some() && seen.get("source_device").is_some(), "{seen}");
     let progress = event("file_transfer_progress");
     check_fields(&progress, &json!({ "file_path": "", "status": "", "percent": 0, "speed_mbps": 0.0 }));
+    assert!(progress.get("eta_seconds").is_some(), "{progress}");
     owner.ok("PATCH", &transfer, &[JSON], br#"{ "status": "completed" }"#);
     let complete = event("file_transfer_complete");
     check_fields(&complete, &json!({ "file_path": "", "hash": "", "size": 0, "completed_at": "" }));

@@ -104,4 +104,5 @@ fn users_limit_themselves_unless_an_admin_has() {
     let ended = ok(&world, &ed, post, json!({ "upload_speed_limit": null }));
     assert_eq!((&ended["upload_speed_limit"], &ended["throttle_enabled"]), (&Value::Null, &json!(false)));
     send(&world, Ok(&vic), post, &[], &new).is_problem(403, "denied");
+    send(&world, Ok(&ed), post, &[], &json!({ "upload_speed_limit": 5 })).is_problem(400, "invalid");
 }
