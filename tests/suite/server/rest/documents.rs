@@ -141,6 +141,10 @@ fn documented_uploads_settings_and_schedules_work() {
     let set = post(&mut client, "/api/sync/bandwidth/limit", limits.to_string().as_bytes());
     check_fields(&set, &limits);
     assert_eq!(client.ok("GET", "/api/sync/bandwidth/limit", &[], b"").json(), set);
+    // The model in the document has this field, too.
+    let mut more = limits;
+    more["user_id"] = json!(7);
+    assert_eq!(post(&mut client, "/api/sync/bandwidth/limit", more.to_string().as_bytes()), set);
     server.stop();
     place.assert_no_panic();
 }
@@ -211,7 +215,7 @@ fn documented_transfers_are_requested_reported_and_followed() {
     let progress = event("file_transfer_progress");
     check_fields(&progress, &json!({ "file_path": "", "status": "", "percent": 0, "speed_mbps": 0.0 }));
     assert!(progress.get("eta_seconds").is_some(), "{progress}");
-    owner.ok("PATCH", &transfer, &[JSON], br#"{ "status": "completed" }"#);
+    owner.ok("PATCH", &transfer, &[JSON], br#"{ "status": "completed", "unknown": 1 }"#);
     let complete = event("file_transfer_complete");
     check_fields(&complete, &json!({ "file_path": "", "hash": "", "size": 0, "completed_at": "" }));
     assert_eq!(
