@@ -120,7 +120,9 @@ fn answers_have_the_numbers_that_people_expect() {
     let users = world.home.run(&["user", "list"], LIMIT_S).ok();
     assert!(!users.stdout.contains("0 B"), "{users}");
 
-    let device = world.device_with(&["--limit-down", "1KiB/s"]);
+    let device = world.device();
+    let mount = device.place.mount().display().to_string();
+    device.place.run(&["limit", &mount, "--down", "1KiB/s"], LIMIT_S).ok();
     let pinned = device.place.run(&["pin", &device.path("films").display().to_string()], LIMIT_S).ok();
     assert!(pinned.stdout.contains("MiB will be fetched"), "{pinned}");
     // There is only one mount, and one project.

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 const STATES: u64 = 6;
 /// Time limit of a round, in seconds.
 const LIMIT_S: u64 = 500;
-/// The longest time for which the first device has its connection, in milliseconds.
+/// The longest time for which the first device has its connection, in milliseconds. It doubles while
+/// nothing new arrives.
 const CONNECTED_MAX_MS: u64 = 400;
 
 /// A program, as two scripts of the shell. Both run in its folder, and have `$HOME` for other files.
@@ -180,15 +181,17 @@ fn read_at_any_moment(program: &Program) {
     let writing = start(&mut write);
     let mut random = Random::seeded();
     let mut seen = BTreeSet::new();
+    let mut connected_max_ms = CONNECTED_MAX_MS;
     let begun = Instant::now();
     while (seen.len() as u64) < STATES * rounds() {
         assert!(begun.elapsed().as_secs() < limit_s, "only {seen:?} arrived\n{}", first.place.log());
         // A busy folder would wait for up to five minutes. Asking for what is not sent hurries it.
         first.not_sent();
-        within(Duration::from_millis(random.below(CONNECTED_MAX_MS)), || false);
+        within(Duration::from_millis(random.below(connected_max_ms)), || false);
         world.cut();
         copy_from(&second, &world, &copy);
-        seen.insert(count(&copy));
+        let is_new = seen.insert(count(&copy));
+        connected_max_ms = if is_new { CONNECTED_MAX_MS } else { 2 * connected_max_ms };
         world.mend();
     }
     stop();
