@@ -23,6 +23,7 @@ pub mod throttle;
 pub mod tick;
 pub mod timetable;
 pub mod transfer;
+pub mod week;
 mod weekly_window;
 
 pub use ahead::ReadAhead;

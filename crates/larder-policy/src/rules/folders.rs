@@ -95,9 +95,33 @@ pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange>
     Ok(change)
 }
 
+/// Returns `text`, the rules of a device as they were written, with `placement` for the folder at `path`.
+/// Rules for paths below it, and patterns that do not match the folder itself, keep their effect. A folder
+/// that has this placement without a rule of its own gets none.
+///
+/// # Errors
+/// `Invalid` for a path that is too long for a rule, and if `text` does not parse.
+pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Result<String> {
+    let new = Rule { pattern: Pattern::of_path(path)?, include_subfolders: true, placement };
+    // Comments and empty lines do not parse.
+    let rule_in = |line: &str| line.trim().parse::<Rule>().ok();
+    let own = new.path();
+    let is_own = |line: &str| rule_in(line).is_some_and(|rule| rule.path() == own);
+    let mut lines: Vec<&str> = text.lines().filter(|line| !is_own(line)).collect();
+    let inherited = lines.join("\n").parse::<Rules>()?.placement(path, NodeKind::Folder);
+    let line = new.to_string();
+    if inherited.placement != placement {
+        // The last rule that matches applies, so this is the first place at which the new one does.
+        let mut places = (0..lines.len()).filter(|at| rule_in(lines[*at]).is_some());
+        let overruled = inherited.rule.and_then(|rule| places.nth(rule));
+        lines.insert(overruled.map_or(0, |at| at + 1), &line);
+    }
+    Ok(lines.iter().flat_map(|line| [*line, "\n"]).collect())
+}
+
 /// Returns true for a pin whose path `chosen` hides.
 fn is_hidden_pin(rule: &Rule, chosen: &Rules) -> bool {
-    let path = path_of(rule).filter(|_| rule.placement == Placement::Pinned);
+    let path = rule.path().filter(|_| rule.placement == Placement::Pinned);
     // The path may be that of a file. Only rules without subfolders treat a file differently from a folder;
     // the pin then stays.
     path.is_some_and(|path| chosen.placement(&path, NodeKind::Folder).placement == Placement::Excluded)
@@ -106,16 +130,18 @@ fn is_hidden_pin(rule: &Rule, chosen: &Rules) -> bool {
 /// Returns the path that a rule shows or hides. Returns `None` for a pin, a pattern, and a name that is not
 /// UTF-8.
 fn folder_of(rule: &Rule) -> Option<DrivePath> {
-    let path = path_of(rule).filter(|_| rule.placement != Placement::Pinned)?;
+    let path = rule.path().filter(|_| rule.placement != Placement::Pinned)?;
     let is_text = path.names().iter().all(|name| std::str::from_utf8(name.as_bytes()).is_ok());
     is_text.then_some(path)
 }
 
-/// Returns the path of a rule that is for a single path, and `None` for other rules.
-fn path_of(rule: &Rule) -> Option<DrivePath> {
-    let names = rule.pattern.path()?;
-    let names = names.iter().map(|name| Name::new(&name.composed).ok());
-    names.collect::<Option<Vec<Name>>>().map(DrivePath::from)
+impl Rule {
+    /// Returns the path of a rule that is for a single path, and `None` for other rules.
+    pub fn path(&self) -> Option<DrivePath> {
+        let names = self.pattern.path()?;
+        let names = names.iter().map(|name| Name::new(&name.composed).ok());
+        names.collect::<Option<Vec<Name>>>().map(DrivePath::from)
+    }
 }
 
 #[cfg(test)]
@@ -160,6 +186,25 @@ mod tests {
         let rules: Rules = shown.text.parse().expect("the rules are valid");
         let pinned = DrivePath::parse("Photos/2026").expect("the path is valid");
         assert_eq!(rules.placement(&pinned, NodeKind::Folder).placement, Placement::Pinned);
+    }
+
+    #[test]
+    fn a_placement_overrules_only_what_is_above_its_folder() {
+        let placed = |text: &str, path: &str, placement| {
+            let path = DrivePath::parse(path).expect("the path is valid");
+            with_placement(text, &path, placement).expect("the rules are valid")
+        };
+        let text = "# mine\nexclude a/b\nexclude \"*.iso\"\n";
+        let pinned = placed(text, "a", Placement::Pinned);
+        assert_eq!(pinned, format!("pin /a\n{text}"));
+        assert_eq!(placed(&pinned, "a", Placement::OnDemand), text, "the same choice undoes it");
+        assert_eq!(placed(&pinned, "a/c", Placement::Pinned), pinned, "it is pinned with its parent");
+        assert_eq!(
+            placed(&pinned, "a/b/c", Placement::OnDemand),
+            "pin /a\n# mine\nexclude a/b\non-demand /a/b/c\nexclude \"*.iso\"\n"
+        );
+        assert_eq!(placed("pin a\n", "", Placement::Excluded), "exclude /\npin a\n");
+        assert_eq!(placed("exclude \"*.d\"\n", "x.d", Placement::Pinned), "exclude \"*.d\"\npin /x.d\n");
     }
 
     #[test]

@@ -18,7 +18,7 @@ mod name_pattern;
 mod pattern;
 
 pub use change::RulesChange;
-pub use folders::{FolderList, FoldersChange, SyncFolder, with_folders};
+pub use folders::{FolderList, FoldersChange, SyncFolder, with_folders, with_placement};
 pub use pattern::{GLOB_NAMES_MAX, PATTERN_BYTES_MAX, Pattern};
 
 use larder_core::{DrivePath, Error, Name, NodeKind, Result};
