@@ -154,7 +154,7 @@ pub struct WireRulesUpdate {
     pub version: u64,
 }
 
-/// A notification. An unknown one, of a later version, has neither field and counts as a change.
+/// A notification. An unknown one, of a later version, has no field and counts as a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireNews {
     /// The new position of the change feed.
@@ -163,6 +163,9 @@ pub struct WireNews {
     /// The new version of the device's rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rules: Option<u64>,
+    /// The number of the stream, if the server asks the device for a report of its state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<u64>,
 }
 
 /// An error response. Source: RFC 9457.

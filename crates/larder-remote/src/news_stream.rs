@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use larder_core::Result;
 use larder_protocol::{WaitOutcome, WireNews};
 use std::collections::VecDeque;
+use tokio::sync::watch;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
@@ -80,11 +81,31 @@ impl NewsStream {
         !self.works
     }
 
-    /// Waits for the next notification.
+    /// Waits for the next notification of changes or rules. Requests for a report go to `report_requests`.
     ///
     /// # Cancel safety
     /// A notification that is being received may be lost.
-    pub(crate) async fn receive(&mut self, connection: &ApiClient) -> Result<WaitOutcome> {
+    pub(crate) async fn receive(
+        &mut self,
+        connection: &ApiClient,
+        report_requests: &watch::Sender<Option<u64>>,
+    ) -> Result<WaitOutcome> {
+        loop {
+            let WireNews { news, rules, report } = self.notification(connection).await?;
+            if report.is_some() {
+                report_requests.send_replace(report);
+            }
+            if report.is_none() || news.is_some() || rules.is_some() {
+                self.rules = rules.unwrap_or(self.rules);
+                return Ok(WaitOutcome {
+                    changes: rules.is_none() || news.is_some(),
+                    rules: rules.is_some(),
+                });
+            }
+        }
+    }
+
+    async fn notification(&mut self, connection: &ApiClient) -> Result<WireNews> {
         let notification = match &mut self.transport {
             Transport::Socket(socket) => message(connection, socket, &mut self.works).await?,
             Transport::Events(answer, events) => loop {
@@ -98,13 +119,7 @@ impl NewsStream {
                 }
             },
         };
-        let notification =
-            notification.ok_or_else(|| connection.peer.unreachable("the event stream ended"))?;
-        self.rules = notification.rules.unwrap_or(self.rules);
-        Ok(WaitOutcome {
-            changes: notification.rules.is_none() || notification.news.is_some(),
-            rules: notification.rules.is_some(),
-        })
+        notification.ok_or_else(|| connection.peer.unreachable("the event stream ended"))
     }
 }
 
@@ -192,8 +207,9 @@ impl Events {
             let name = std::mem::take(&mut self.name);
             let Some(data) = self.data.take() else { return };
             let rules = data.parse().ok().filter(|_| name == b"rules");
-            let news = rules.is_none().then_some(data);
-            self.complete.push_back(WireNews { news, rules });
+            let report = data.parse().ok().filter(|_| name == b"report");
+            let news = (rules.is_none() && report.is_none()).then_some(data);
+            self.complete.push_back(WireNews { news, rules, report });
         }
     }
 }
@@ -202,6 +218,13 @@ impl Events {
 mod tests {
     use super::*;
     use larder_testkit::fuzz;
+
+    #[test]
+    fn a_request_for_a_report_is_not_a_change() {
+        let mut events = Events::default();
+        events.feed(b"event: report\ndata: 7\n\n");
+        assert_eq!(events.complete, [WireNews { report: Some(7), ..WireNews::default() }]);
+    }
 
     #[test]
     fn no_event_panics_or_depends_on_its_packets() {

@@ -22,6 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The first project of each server. The rules of devices in it have a path without a project, which also
 /// servers of earlier releases know.
@@ -42,6 +43,8 @@ pub struct HttpOrigin {
     news_stream: Mutex<Option<NewsStream>>,
     /// Notifications come as server-sent events, because nothing arrived over a WebSocket.
     plain: AtomicBool,
+    /// The number with which the server has last asked for a report.
+    report_requests: watch::Sender<Option<u64>>,
 }
 
 impl HttpOrigin {
@@ -56,7 +59,22 @@ impl HttpOrigin {
             project: percent::encoded(project),
             news_stream: Mutex::new(None),
             plain: AtomicBool::new(false),
+            report_requests: watch::Sender::default(),
         }
+    }
+
+    /// Returns a receiver of the numbers with which the server asks for the state of this device. They arrive
+    /// during [`Origin::wait`]. Servers of earlier releases never ask.
+    pub fn report_requests(&self) -> watch::Receiver<Option<u64>> {
+        self.report_requests.subscribe()
+    }
+
+    /// Sends a report in JSON, and returns the response.
+    ///
+    /// # Errors
+    /// Errors as for every call of [`Origin`]; `NotFound` if the stream of the request has ended.
+    pub fn report<T: DeserializeOwned>(&self, report: Vec<u8>) -> Result<T> {
+        self.connection.json(Method::PUT, "/api/devices/current/report", report)
     }
 
     /// Sets how the network may be used from now on, and ends calls in progress if it may not be used at all.
@@ -240,7 +258,7 @@ impl Origin for HttpOrigin {
         let kept = self.news_stream.lock().take().filter(|news_stream| news_stream.serves(rules));
         let next_outcome = async |mut news_stream: NewsStream| match tokio::time::timeout(
             limit,
-            news_stream.receive(&self.connection),
+            news_stream.receive(&self.connection, &self.report_requests),
         )
         .await
         {
