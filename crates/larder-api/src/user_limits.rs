@@ -1,4 +1,4 @@
-//! The bandwidth limits of users, as the program above this API keeps and enforces them.
+//! The bandwidth limits of users and their devices, as the program above this API keeps and enforces them.
 
 use larder_core::Result;
 use larder_policy::Timetable;
@@ -6,7 +6,7 @@ use larder_team::Caller;
 use std::fmt;
 use std::sync::Arc;
 
-/// The limits of a user, for all devices, connections and doors together.
+/// The limits of a user, for all devices, connections and doors together, or those of one device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserLimits {
     /// The upload limit of the user's devices.
@@ -15,8 +15,9 @@ pub struct UserLimits {
     pub down: Timetable,
 }
 
-/// Returns the limits of a caller's user, after replacing them by new ones if there are some. Blocks.
-type LimitUser = dyn Fn(&Caller, Option<UserLimits>) -> Result<UserLimits> + Send + Sync;
+/// Returns the limits of a caller's user, or of the device with an id, after replacing them by new ones if
+/// there are some. Blocks.
+type LimitUser = dyn Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync;
 
 /// Removes the limits of users who no longer exist. Blocks.
 type ForgetUsers = dyn Fn() -> Result<()> + Send + Sync;
@@ -29,21 +30,28 @@ pub struct UserLimiter {
 }
 
 impl UserLimiter {
-    /// Creates a limiter. `limit` returns the limits of the caller's user. If it gets new ones, it stores
-    /// them first. `forget_gone` removes the limits of users who no longer exist. Both may block.
-    pub fn new(
-        limit: impl Fn(&Caller, Option<UserLimits>) -> Result<UserLimits> + Send + Sync + 'static,
-        forget_gone: impl Fn() -> Result<()> + Send + Sync + 'static,
-    ) -> Self {
+    /// Creates a limiter. `limit` returns the limits of the caller's user, or of the device whose id it gets.
+    /// If it gets new ones, it stores them first. `forget_gone` removes the limits of users who no longer
+    /// exist. Both may block.
+    pub fn new<L>(limit: L, forget_gone: impl Fn() -> Result<()> + Send + Sync + 'static) -> Self
+    where
+        L: Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync + 'static,
+    {
         Self { limit: Arc::new(limit), forget_gone: Arc::new(forget_gone) }
     }
 
-    /// Returns the limits of the caller's user, after replacing them by `new` if there are some.
+    /// Returns the limits of the caller's user, or of the device with the id `device`, after replacing them
+    /// by `new` if there are some.
     ///
     /// # Errors
-    /// `Denied` if an admin has limited the user; errors from saving the limits.
-    pub(crate) fn limits(&self, by: &Caller, new: Option<UserLimits>) -> Result<UserLimits> {
-        (self.limit)(by, new)
+    /// `Denied` if an admin has set them; errors from saving the limits.
+    pub(crate) fn limits(
+        &self,
+        by: &Caller,
+        device: Option<&str>,
+        new: Option<UserLimits>,
+    ) -> Result<UserLimits> {
+        (self.limit)(by, device, new)
     }
 
     /// Removes the limits of users who no longer exist, because a later user may have the same name.

@@ -199,7 +199,7 @@ impl LimitTable {
             Some(who) => {
                 let old = set.of.remove(&who).unwrap_or_default();
                 if change.limits.is_own && !old.is_own && !old.are_off() {
-                    return Err(Error::denied("an admin has limited this user").advise("ask an admin"));
+                    return Err(Error::denied("an admin has set this limit").advise("ask an admin"));
                 }
                 let new = change.limits.or(old);
                 if !new.are_empty() {

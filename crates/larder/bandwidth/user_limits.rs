@@ -1,4 +1,5 @@
-//! The limits that users set for themselves over the REST API. They are those of `larder limit --user`.
+//! The limits that users set for themselves and their devices over the REST API. They are those of
+//! `larder limit --user` and `--device`.
 
 use super::accounts::LimitedAccount;
 use super::limit_table::{LimitUpdate, RateLimits};
@@ -16,8 +17,11 @@ pub fn user_limiter(limiter: Arc<Limiter>, team: Arc<Team>) -> UserLimiter {
         let team = team.clone();
         move || limiter.forget_gone(&team)
     };
-    let limit = move |by: &Caller, new: Option<UserLimits>| -> Result<UserLimits> {
-        let who = LimitedAccount::User(by.user.clone());
+    let limit = move |by: &Caller, device: Option<&str>, new: Option<UserLimits>| -> Result<UserLimits> {
+        let who = match device {
+            Some(id) => LimitedAccount::Device(id.to_owned()),
+            None => LimitedAccount::User(by.user.clone()),
+        };
         if let Some(UserLimits { up, down }) = new {
             // Those of devices that are gone would count, too.
             limiter.forget_gone(&team)?;

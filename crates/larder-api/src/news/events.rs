@@ -28,6 +28,7 @@ pub(super) fn answer(listener: Listener) -> Response<Body> {
 fn text(event: &WireNews) -> String {
     let news = event.news.iter().map(|cursor| format!("event: news\ndata: {cursor}\n\n"));
     let rules = event.rules.iter().map(|version| format!("event: rules\ndata: {version}\n\n"));
-    let events: String = news.chain(rules).collect();
+    let report = event.report.iter().map(|number| format!("event: report\ndata: {number}\n\n"));
+    let events: String = news.chain(rules).chain(report).collect();
     if events.is_empty() { HEARTBEAT.to_owned() } else { events }
 }

@@ -2,6 +2,7 @@
 //! its caller loses access, which is checked with each heartbeat and after each change of permissions.
 
 use super::StreamSlot;
+use super::devices::DeviceStream;
 use crate::{Service, rules};
 use larder_core::{ErrorKind, Result};
 use larder_drive::Drive;
@@ -44,6 +45,8 @@ pub(super) struct Listener {
     next: Instant,
     /// The time of the next heartbeat.
     beat: Instant,
+    /// Requests for reports; `None` unless the caller is a device.
+    online: Option<DeviceStream>,
     /// Several listeners share that of their stream.
     _slot: Arc<StreamSlot>,
 }
@@ -64,9 +67,17 @@ pub(super) fn ahead(drive: &Drive, after: Option<&Cursor>) -> Result<(Cursor, bo
     }
 }
 
+/// Waits until a device may have been asked for a report.
+async fn asked(online: Option<&DeviceStream>) {
+    match online {
+        Some(online) => online.asked().await,
+        None => std::future::pending().await,
+    }
+}
+
 /// What a stream has to do.
 pub(super) enum Occasion {
-    /// Look for news, because of a commit.
+    /// Look for news, because of a commit or of a request for a report.
     Commit,
     /// Send a heartbeat.
     Beat,
@@ -101,8 +112,14 @@ impl Listener {
             next: now,
             beat: now + service.settings.heartbeat,
             service,
+            online: None,
             _slot: slot,
         }
+    }
+
+    /// Returns a listener that also asks a device for reports.
+    pub(super) fn asking(self, online: Option<DeviceStream>) -> Self {
+        Self { online, ..self }
     }
 
     /// Returns the id of the device, for the log.
@@ -156,6 +173,7 @@ impl Listener {
                     Ok(()) => Wakeup::Commit,
                     Err(_) => Wakeup::Ended,
                 },
+                () = asked(self.online.as_ref()), if !self.due => Wakeup::Commit,
                 () = sleep_until(self.beat) => Wakeup::Beat,
             };
             match woken {
@@ -179,7 +197,7 @@ impl Listener {
         self.next = Instant::now() + PAUSE;
     }
 
-    /// Returns an event if there are new changes or other rules.
+    /// Returns an event if there are new changes, other rules, or a request for a report.
     pub(super) async fn news(&mut self) -> Result<Option<WireNews>> {
         // Reset the flag before reading the feed: a commit in between then causes an extra event, not a
         // missing one.
@@ -199,6 +217,7 @@ impl Listener {
         }
         self.sent = Some(now);
         event.rules = rules.filter(|_| rules != self.rules);
+        event.report = self.online.as_ref().and_then(DeviceStream::take_request);
         if event == WireNews::default() {
             return Ok(None);
         }

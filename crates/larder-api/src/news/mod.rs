@@ -1,13 +1,15 @@
 //! Notifies devices that the change feed has new changes, or that their rules changed.
 //!
 //! An event contains only the feed's new cursor or the rules' version. `listener` decides what to send and
-//! when; `events` and `socket` are the two transports.
+//! when; `events` and `socket` are the two transports. `devices` knows which ones are online, and asks them
+//! for reports.
 //!
 //! Other programs get the changes themselves: `feed` reads them, `project_events` describes them,
 //! `event_pages` has what members share, and `all_projects` follows several projects. The progress of
 //! transfers is in no feed: `transfers` passes it on.
 
 mod all_projects;
+mod devices;
 mod event_pages;
 mod events;
 mod feed;
@@ -17,6 +19,7 @@ mod socket;
 mod transfers;
 
 pub(crate) use all_projects::follow_all;
+pub(crate) use devices::OnlineDevices;
 pub(crate) use feed::{EventFeed, EventReader, ProjectEvents};
 pub(crate) use socket::{Upgrade, UpgradedConnection};
 
@@ -28,7 +31,7 @@ use http::{HeaderValue, Response, StatusCode, header, request};
 use larder_core::{ErrorKind, RefCounts, Result};
 use larder_drive::{Drive, Subscription};
 use larder_store::catalog::Cursor;
-use larder_team::Caller;
+use larder_team::{Caller, TokenKind};
 use listener::{Listener, ResumePoint};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -91,6 +94,11 @@ impl News {
         Ok(position)
     }
 
+    /// Returns the devices that are online, in all projects.
+    pub(crate) fn devices(&self) -> &OnlineDevices {
+        &self.streams.devices
+    }
+
     /// Returns a receiver of true once all streams have to end.
     pub(crate) fn ended(&self) -> watch::Receiver<bool> {
         self.streams.ended.subscribe()
@@ -110,6 +118,7 @@ pub(crate) struct Streams {
     ended: watch::Sender<bool>,
     slots: StreamSlots,
     pages: SharedPages,
+    devices: OnlineDevices,
 }
 
 impl Streams {
@@ -187,7 +196,10 @@ pub(crate) async fn open(
         _ => error.into(),
     })?;
     let transfers = wants_transfers.then(|| TransferFeed::of_device(&service, &caller));
+    let device = caller.token().filter(|token| token.kind == TokenKind::Device);
+    let online = device.map(|device| service.news.devices().add(&device.id, service.number));
     let listener = Listener::new(service, caller, ResumePoint { cursor: sent, rules }, slot.into());
+    let listener = listener.asking(online);
     Ok(match upgrade {
         Some(upgrade) => upgrade.answer(listener, None, transfers),
         None => events::answer(listener),

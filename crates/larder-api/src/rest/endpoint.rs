@@ -133,6 +133,16 @@ impl Endpoint {
         Self { path, is_deprecated: true, ..self }
     }
 
+    /// Returns the same endpoint with the method that it had before.
+    pub(super) const fn formerly_by(self, method: &'static str) -> Self {
+        Self { method, is_deprecated: true, ..self }
+    }
+
+    /// Says that a later endpoint does the same in another form.
+    pub(super) const fn deprecated(self) -> Self {
+        Self { is_deprecated: true, ..self }
+    }
+
     /// Sets the description.
     pub(super) const fn about(self, about: &'static str) -> Self {
         Self { about, ..self }

@@ -93,6 +93,7 @@ mod tests {
         for path in ["/api/sync/upload/3f0c/chunk/7", "/api/v1/tus/3f0c", "/api/v1/projects/home/commits"] {
             assert!(carries_files(path), "{path}");
         }
+        assert!(carries_files("/api/uploads/3f0c/chunks/7") && carries_files("/api/tus/3f0c"));
         for path in ["/api/sync/upload/start", "/api/sync/upload/3f0c/progress", "/api/v1/tus", "/api/me"] {
             assert!(!carries_files(path), "{path}");
         }

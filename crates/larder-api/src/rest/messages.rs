@@ -19,6 +19,10 @@ pub use super::transfers::{
 pub use super::uploads::{
     ChunkRange, NewUpload, PublishedFile, ResumedUpload, StartedUpload, UploadProgress,
 };
+pub use crate::values::report::{
+    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, REPORTED_MAX, REPORTED_TEXT_MAX_BYTES,
+    ReportedConflict, ReportedFetch,
+};
 
 #[cfg(test)]
 mod tests {
@@ -53,6 +57,9 @@ mod tests {
         });
         let download: RequestedDownload = serde_json::from_value(download).expect("the download is valid");
         assert_eq!(download.download_id, "7");
+        let orders = json!({ "orders": [{ "action": "restart" }, { "action": "pause" }] });
+        let DeviceOrders { orders } = serde_json::from_value(orders).expect("the orders are valid");
+        assert_eq!(orders, [DeviceOrder { action: DeviceAction::Pause, file: None }]);
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Describes files and folders, for lists, search, the trash and events. A list looks for the lock of its
 //! folder once, with `lock_over`, and not for each entry.
 
+use super::pins::{DevicePins, PinningDevice};
 use super::time;
 use crate::describe::path_text;
 use larder_core::{DrivePath, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role};
 use larder_drive::{Drive, HeldStates, LocalState, Lock};
 use larder_team::{Caller, ListedHolder, ProjectHandle, Team};
 use serde::Serialize;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 
@@ -80,6 +81,11 @@ pub(crate) struct FileEntry {
     residency: String,
     /// The devices that have the content, if one of them published the file.
     held_by: Vec<HoldingDevice>,
+    /// The devices of the caller whose rules always keep it. They may not have fetched it yet. It is missing
+    /// if there are none, and in events.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    on_devices: Vec<PinningDevice>,
 }
 
 /// A device that has the content of a file.
@@ -118,19 +124,33 @@ pub(crate) struct FileDescriber<'a> {
     states: HeldStates,
     /// How many names may still be read to count the entries of folders.
     countable: Cell<usize>,
+    /// The caller, unless the description is for all members.
+    caller: Option<&'a Caller>,
+    pins: OnceCell<DevicePins>,
 }
 
 impl<'a> FileDescriber<'a> {
     /// Describes files of the project that `caller` has entered.
     pub(crate) fn new(team: &'a Team, entered: &'a ProjectHandle, caller: &'a Caller) -> Self {
-        Self { user: &caller.user, ..Self::for_all(team, &entered.drive, entered.number, entered.role) }
+        let for_all = Self::for_all(team, &entered.drive, entered.number, entered.role);
+        Self { user: &caller.user, caller: Some(caller), ..for_all }
     }
 
     /// Describes files of a project as all members with one role see them. `drive` has the files.
     pub(crate) fn for_all(team: &'a Team, drive: &'a Drive, project: ProjectNumber, role: Role) -> Self {
         let permissions = if role == Role::Viewer { READ } else { READ_AND_WRITE };
         let countable = Cell::new(COUNTABLE_MAX);
-        Self { drive, user: "", permissions, team, project, states: HeldStates::default(), countable }
+        Self {
+            drive,
+            user: "",
+            permissions,
+            team,
+            project,
+            states: HeldStates::default(),
+            countable,
+            caller: None,
+            pins: OnceCell::new(),
+        }
     }
 
     /// Describes the node at `path`.
@@ -174,7 +194,17 @@ impl<'a> FileDescriber<'a> {
             locked_by: lock.map(|lock| lock.user.clone()),
             residency: residency.word().to_owned(),
             held_by: holders.into_iter().map(HoldingDevice::from).collect(),
+            on_devices: self.on_devices(path, node.kind)?,
         })
+    }
+
+    fn on_devices(&self, path: &DrivePath, kind: NodeKind) -> Result<Vec<PinningDevice>> {
+        let Some(caller) = self.caller else { return Ok(Vec::new()) };
+        if let Some(pins) = self.pins.get() {
+            return Ok(pins.of_path(path, kind));
+        }
+        let pins = DevicePins::of(self.team, self.drive, caller)?;
+        Ok(self.pins.get_or_init(|| pins).of_path(path, kind))
     }
 
     /// Returns the number of entries of a folder, if it can be counted in a short time.

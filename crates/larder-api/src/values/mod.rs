@@ -2,4 +2,6 @@
 
 pub(crate) mod author;
 pub(crate) mod entry;
+pub(crate) mod pins;
+pub(crate) mod report;
 pub(crate) mod time;

@@ -3,6 +3,7 @@
 mod access;
 mod changes;
 mod creations;
+mod devices;
 mod events;
 mod files;
 mod followers;

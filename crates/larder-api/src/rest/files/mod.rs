@@ -69,7 +69,7 @@ pub(super) fn enter(call: &ApiCall, action: ProjectAction) -> Result<ProjectHand
 }
 
 /// Does the same for the project with this name or id.
-fn enter_project(
+pub(super) fn enter_project(
     team: &Team,
     by: &Caller,
     project: &str,

@@ -70,7 +70,7 @@ pub(crate) fn set(call: &ApiCall) -> Outcome {
         return answer(call, Some(new.limits()?));
     }
     let Some(is_on) = new.throttle_enabled else { return show(call) };
-    let UserLimits { up, down } = limiter(call)?.limits(call.by()?, None)?;
+    let UserLimits { up, down } = limiter(call)?.limits(call.by()?, None, None)?;
     answer(call, Some(switched(UserLimits { up: up.enabled(), down: down.enabled() }, is_on)))
 }
 
@@ -84,11 +84,12 @@ pub(crate) fn forget_gone(call: &ApiCall) {
 }
 
 fn answer(call: &ApiCall, new: Option<UserLimits>) -> Outcome {
-    let limits = limiter(call)?.limits(call.by()?, new)?;
+    let limits = limiter(call)?.limits(call.by()?, None, new)?;
     Ok(Reply::ok(&BandwidthLimits::of(&limits)))
 }
 
-fn limiter(call: &ApiCall) -> Result<&UserLimiter> {
+/// Returns what enforces the limits.
+pub(super) fn limiter(call: &ApiCall) -> Result<&UserLimiter> {
     let found = call.api.as_ref().and_then(|api| api.0.settings.user_limiter.as_ref());
     found.ok_or_else(|| Error::unsupported("only a running server limits its users over this API"))
 }

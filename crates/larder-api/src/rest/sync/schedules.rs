@@ -76,6 +76,10 @@ pub(crate) struct NewSchedule {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct ScheduleEntry {
     /// 16 hexadecimal digits.
+    #[serde(default)]
+    #[schema(required = true)]
+    id: String,
+    /// The same, for earlier clients.
     pub schedule_id: String,
     /// The id of the device that runs it; null for the server.
     device_id: Option<String>,
@@ -125,6 +129,13 @@ pub struct ScheduleEntry {
     last_result: Option<RunResult>,
 }
 
+/// A change of a schedule.
+#[derive(Deserialize, ToSchema)]
+pub(crate) struct ScheduleChange {
+    /// False stops it, and cancels its run. True lets it run again.
+    enabled: bool,
+}
+
 /// How a run ended.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct RunResult {
@@ -170,6 +181,12 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         |after, limit| call.team.schedules(by, of_server, after, limit),
         |schedule| Ok(shown(&schedule)),
     )
+}
+
+/// Stops a schedule, or lets it run again.
+pub(crate) fn update(call: &ApiCall) -> Outcome {
+    let ScheduleChange { enabled } = call.json()?;
+    switch(call, enabled)
 }
 
 /// Lets a schedule run again.
@@ -258,6 +275,7 @@ pub(super) fn shown(schedule: &Schedule) -> ScheduleEntry {
     };
     let next_runs: Vec<String> = schedule.next_runs(RUNS_SHOWN).into_iter().map(time::rfc3339).collect();
     ScheduleEntry {
+        id: id.clone(),
         schedule_id: id.clone(),
         device_id: task.device().map(str::to_owned),
         task: server_task,

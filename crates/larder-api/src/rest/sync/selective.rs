@@ -91,7 +91,11 @@ pub(crate) fn configure(call: &ApiCall) -> Outcome {
 
 /// Returns a device that the caller may manage, and the project whose rules are meant. Members may set the
 /// rules of their devices, whatever their role.
-fn device_in(call: &ApiCall, id: &str, project: Option<&str>) -> Result<(Token, ProjectHandle), Failure> {
+pub(super) fn device_in(
+    call: &ApiCall,
+    id: &str,
+    project: Option<&str>,
+) -> Result<(Token, ProjectHandle), Failure> {
     let by = call.by()?;
     let device = call.team.device_named(by, id)?;
     let entered = call.team.enter(by, project.unwrap_or(HOME), ProjectAction::Read)?;

@@ -10,7 +10,7 @@ use crate::rest::access::Access::{self, *};
 use crate::rest::endpoint::Endpoint;
 use crate::rest::files::{self, archives, events, folder, found, search, update};
 use crate::rest::parameters::ParameterFormat::{Count, Flag, Needed, Text, Time, Word};
-use crate::rest::people::{audit, devices, identities, second_factor, sessions, tokens, users};
+use crate::rest::people::{audit, identities, second_factor, sessions, tokens, users};
 use crate::rest::projects::{self, invites, members, shares};
 use crate::rest::server;
 use crate::rest::transfers;
@@ -128,15 +128,6 @@ const OTHERS: &[Endpoint] = &[
         .returns::<tokens::TokenEntry>(200),
     Endpoint::new("DELETE", "/api/tokens/{id}", TokenEnd, tokens::remove)
         .about("Removes a device or an app password, which can then no longer log in."),
-    Endpoint::new("GET", "/api/v1/devices", User, devices::list)
-        .about("Lists the caller's devices, or those of all users for an admin.")
-        .lists::<devices::DeviceEntry>(),
-    Endpoint::new("POST", "/api/v1/devices", Present, devices::add)
-        .about("Registers a device of the caller, which then logs in with its token.")
-        .takes::<devices::NewDevice>()
-        .returns::<devices::RegisteredDevice>(201),
-    Endpoint::new("DELETE", "/api/v1/devices/{id}", TokenEnd, tokens::remove)
-        .about("Removes a device, which can then no longer log in. `current` is the one that sends this."),
     Endpoint::new("PUT", "/api/v1/password", Password, users::set_password)
         .about("Changes the password of the caller, who is logged out in all other browsers.")
         .takes::<users::OwnPassword>()

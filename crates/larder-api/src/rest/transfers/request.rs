@@ -79,6 +79,10 @@ pub struct RequestedDownload {
     /// Always true: a refusal is a problem.
     success: bool,
     /// The id of the transfer.
+    #[serde(default)]
+    #[schema(required = true)]
+    id: String,
+    /// The same, for earlier clients.
     pub download_id: String,
     file: RequestedFile,
     transfer_info: TransferInfo,
@@ -203,7 +207,13 @@ impl FileRequest<'_> {
             hash: transfer.hash.clone(),
             mime_type: entry::media_type(path).to_owned(),
         };
-        RequestedDownload { success: true, download_id: transfer.id(), file, transfer_info }
+        RequestedDownload {
+            success: true,
+            id: transfer.id(),
+            download_id: transfer.id(),
+            file,
+            transfer_info,
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Uploads that can be resumed: files arrive in chunks of equal size, in any order, over several connections.
 //!
-//! - This file starts, lists, shows, resumes and ends them. `chunk` receives a chunk.
+//! - This file starts, shows, resumes and ends them. `chunk` receives a chunk, and `unfinished` lists them.
 //! - `tus` receives files from clients of the tus protocol, which send the bytes in order.
 //! - `numbered` receives the numbered pieces of Nextcloud clients, whose requests another crate answers.
 //! - `sums` hashes what arrives, and `multipart` reads forms.
@@ -10,6 +10,7 @@ mod multipart;
 mod numbered;
 mod sums;
 pub(super) mod tus;
+pub(super) mod unfinished;
 
 pub use multipart::{FormEvent, Multipart};
 
@@ -17,7 +18,6 @@ use super::call::ApiCall;
 use super::change::given;
 use super::create::create;
 use super::endpoint::Schemas;
-use super::page::{LONG_ENTRIES_MAX, Section};
 use super::reply::{Outcome, Reply};
 use super::time;
 use crate::failure::Failure;
@@ -77,6 +77,10 @@ pub struct NewUpload {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct StartedUpload {
     /// 32 hexadecimal digits.
+    #[serde(default)]
+    #[schema(required = true)]
+    id: String,
+    /// The same, for earlier clients.
     pub upload_id: String,
     /// The size of each chunk but the last, in bytes.
     pub chunk_size: u64,
@@ -92,6 +96,10 @@ pub struct StartedUpload {
 /// The progress of an upload.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct UploadProgress {
+    /// The id of the upload.
+    #[serde(default)]
+    #[schema(required = true)]
+    id: String,
     /// The number of chunks that have arrived.
     completed_chunks: u64,
     total_chunks: u64,
@@ -108,26 +116,6 @@ pub struct UploadProgress {
     completed: bool,
     /// The file; null before it is published, and for content that was published by another request.
     pub file: Option<PublishedFile>,
-}
-
-/// An unfinished upload.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct OpenUpload {
-    /// 32 hexadecimal digits.
-    upload_id: String,
-    /// The id of the project.
-    project: Option<String>,
-    /// The path in the project; empty for a part that is joined with others later.
-    path: String,
-    /// The size of the file, in bytes.
-    total_size: u64,
-    /// How many bytes have arrived.
-    received_size: u64,
-    /// The device that sends the file, as it calls itself.
-    device_id: Option<String>,
-    /// When the upload ends, unless it is resumed.
-    #[schema(format = DateTime)]
-    expires_at: String,
 }
 
 /// A file that was uploaded.
@@ -217,26 +205,6 @@ pub(crate) fn start(call: &ApiCall) -> Outcome {
     Ok(reply)
 }
 
-/// Lists the unfinished uploads of the caller's user.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let team = &call.team;
-    let by = call.by()?;
-    let shown = |UploadStatus { upload, received_bytes }: UploadStatus| {
-        Ok(OpenUpload {
-            upload_id: upload.id(),
-            project: team.project_id(upload.project)?,
-            path: upload.path,
-            total_size: upload.size_bytes,
-            received_size: received_bytes,
-            device_id: upload.device,
-            expires_at: time::rfc3339(upload.until),
-        })
-    };
-    Section::of(call, "")?
-        .at_most(LONG_ENTRIES_MAX)
-        .fill(|after, limit| team.open_uploads(by, after, limit), shown)
-}
-
 /// Returns the progress of an upload.
 pub(crate) fn progress(call: &ApiCall) -> Outcome {
     let status = call.team.upload(call.by()?, call.param("id"))?;
@@ -282,6 +250,7 @@ impl UploadProgress {
             hash: hash.clone(),
         });
         Self {
+            id: status.upload.id(),
             completed_chunks: status.completed_pieces(),
             total_chunks: status.piece_count(),
             uploaded_bytes: status.received_bytes,
@@ -308,6 +277,7 @@ fn percent_of(part: u64, whole: u64) -> f64 {
 
 fn started(upload: &Upload) -> StartedUpload {
     StartedUpload {
+        id: upload.id(),
         upload_id: upload.id(),
         chunk_size: upload.piece_bytes,
         total_chunks: upload.size_bytes.div_ceil(upload.piece_bytes.max(1)),

@@ -13,16 +13,16 @@ const RESTORE: &str = "/api/projects/home/versions/restore";
 /// recovery codes need the code of an app, which `people/sessions.rs` of the program sends, `files` restores
 /// what was deleted or replaced, and `schedules` lets a schedule run.
 const TESTED_ELSEWHERE: [&str; 5] = [
-    "/api/v1/tus",
+    "/api/tus",
     "/api/auth/totp/confirm",
     "/api/projects/{project}/trash/{id}/restore",
     "/api/projects/{project}/versions/restore",
-    "/api/sync/schedule/{id}/run",
+    "/api/schedules/{id}/runs",
 ];
 
 /// Requests that create nothing, or nothing that could be there twice. A new one belongs here only if that is
 /// true for it, too.
-const NO_CREATIONS: [&str; 16] = [
+const NO_CREATIONS: [&str; 12] = [
     // Their answers are not remembered: see docs/decisions/0281-log-ins-are-not-remembered.md.
     "/api/auth/login",
     "/api/auth/totp",
@@ -35,14 +35,11 @@ const NO_CREATIONS: [&str; 16] = [
     // A second one finds nothing that is still deleted.
     "/api/projects/{project}/trash/restore",
     // The same number replaces the chunk.
-    "/api/sync/upload/{id}/chunk/{number}",
-    "/api/sync/upload/{id}/resume",
-    "/api/sync/bandwidth/limit",
-    "/api/sync/selective/configure",
-    "/api/sync/schedule/{id}/disable",
-    "/api/sync/schedule/{id}/enable",
-    "/api/sync/schedule/claim",
-    "/api/sync/schedule/{id}/report",
+    "/api/uploads/{id}/chunks/{number}",
+    // A second order finds that its work is done.
+    "/api/devices/{id}/orders",
+    "/api/devices/current/runs",
+    "/api/schedules/{id}/reports",
 ];
 
 /// Returns the requests: who sends each, to which endpoint, and what.
@@ -50,16 +47,16 @@ fn creations() -> [(&'static str, &'static str, Value); 12] {
     [
         ("ann", "/api/users", json!({ "name": "fay", "password": "long enough" })),
         ("ann", "/api/tokens", json!({ "name": "backup", "scopes": "read" })),
-        ("ann", "/api/v1/devices", json!({ "name": "laptop" })),
+        ("ann", "/api/devices", json!({ "name": "laptop" })),
         ("ann", "/api/projects", json!({ "name": "films" })),
         ("ann", "/api/projects/{project}/members", json!({ "user": "fay", "role": "viewer" })),
         ("ann", "/api/projects/{project}/invites", json!({ "role": "viewer" })),
         ("ann", "/api/projects/{project}/shares", json!({ "path": "shared" })),
         ("vic", "/api/invites/{token}/accept", Value::Null),
-        ("ann", "/api/sync/upload/start", json!({ "file_name": "new", "total_size": 10 })),
+        ("ann", "/api/uploads", json!({ "file_name": "new", "total_size": 10 })),
         (
             "ann",
-            "/api/sync/schedule/create",
+            "/api/schedules",
             json!({ "schedule_type": "daily", "time_of_day": "3:30", "task": "scrub" }),
         ),
         ("ann", "/api/projects/{project}/changes", json!({ "deltas": [{ "op": "mkdir", "path": "new" }] })),

@@ -63,6 +63,8 @@ fn changed_requests_cause_no_internal_error() {
         ["GET /api/projects/home/search?q=%C3%84%20b&limit=5", "", ""],
         ["GET /api/v1/audit?since=2026-01-01T00:00:00.5Z&actor=ann&limit=7", "", ""],
         ["POST /api/projects/home/files/update", JSON, DELTAS],
+        ["PATCH /api/devices/current/rules", JSON, r#"{"path":"a/b*","placement":"pinned"}"#],
+        ["PUT /api/me/limits", JSON, r#"{"windows":[{"window":"fri-mon 22:00-06:30","up":2048}]}"#],
         ["POST /api/sync/selective/configure", JSON, FOLDERS],
         [chunk, FORM, PARTS],
         [chunk, DIGEST, "12345"],

@@ -5,9 +5,9 @@ use crate::support::World;
 use larder_team::Caller;
 use serde_json::{Value, json};
 
-const CREATE: &str = "POST /api/sync/schedule/create";
-const CLAIM: &str = "POST /api/sync/schedule/claim";
-const LIST: &str = "GET /api/sync/schedule/list";
+const CREATE: &str = "POST /api/schedules";
+const CLAIM: &str = "POST /api/devices/current/runs";
+const LIST: &str = "GET /api/schedules";
 
 /// Makes a device of `user`, and returns it as a caller.
 fn device(world: &World, user: &str) -> Caller {
@@ -105,7 +105,7 @@ fn a_device_gets_each_run_and_reports_it() {
     let is_run = |event: &&Value| event["event"] == "schedule-run";
     let run = events.as_array().expect("there is a list").iter().find(is_run).expect("the run is recorded");
     assert_eq!(run["result"], result);
-    ok(&world, &ed, &format!("DELETE /api/sync/schedule/{}", id_of(&made)), Value::Null);
+    ok(&world, &ed, &format!("DELETE /api/schedules/{}", id_of(&made)), Value::Null);
     assert_eq!(ok(&world, &ed, LIST, Value::Null)["items"], json!([]));
 }
 

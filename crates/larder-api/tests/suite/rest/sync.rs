@@ -61,7 +61,7 @@ fn folders_of_selective_sync_are_rules_of_the_device() {
 #[test]
 fn users_limit_themselves_unless_an_admin_has() {
     let limits = Mutex::new(UserLimits { up: Timetable::always(None), down: Timetable::always(None) });
-    let limit = move |by: &Caller, new: Option<UserLimits>| {
+    let limit = move |by: &Caller, _: Option<&str>, new: Option<UserLimits>| {
         if new.is_some() && by.user == "vic" {
             return Err(Error::denied("an admin has limited this user"));
         }

@@ -32,8 +32,14 @@ fn other_times(value: &Value) -> Vec<&Value> {
 }
 
 /// Answers without times: the description itself, and the limits that only a running server has.
-const WITHOUT_TIMES: [&str; 4] =
-    ["/api/openapi.json", "/api/people", "/api/server", "/api/sync/bandwidth/limit"];
+const WITHOUT_TIMES: [&str; 6] = [
+    "/api/openapi.json",
+    "/api/people",
+    "/api/server",
+    "/api/sync/bandwidth/limit",
+    "/api/me/limits",
+    "/api/devices/{id}/limits",
+];
 
 /// Sends a request that must succeed, and checks its answer.
 #[track_caller]
@@ -44,13 +50,14 @@ fn checked(world: &World, by: &Caller, line: &str, body: Value) -> Value {
 }
 
 /// Creates something of each kind that has a time. Returns what stands for the variable parts of paths.
-fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 6] {
+fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 8] {
     let post = |path: &str, body: Value| checked(world, ann, &format!("POST /api/{path}"), body);
     let text = |answer: &Value, field: &str| answer[field].as_str().expect("there is a text").to_owned();
     let events = checked(world, ann, "GET /api/projects/home/events", Value::Null);
     let files = json!({ "deltas": [
         { "op": "add", "path": "letter", "content": "" },
         { "op": "update", "path": "letter", "content": "ZGVhcg==" },
+        { "op": "mkdir", "path": "folder" },
         { "op": "add", "path": "old", "content": "" },
         { "op": "delete", "path": "old" },
     ] });
@@ -87,6 +94,8 @@ fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 6] {
     checked(world, ann, &format!("PATCH /api/projects/home/transfers/{transfer}"), progress);
     [
         ("upload/{id}", format!("upload/{}", text(&upload, "upload_id"))),
+        ("uploads/{id}", format!("uploads/{}", text(&upload, "id"))),
+        ("devices/{id}", format!("devices/{device}")),
         ("transfers/{id}", format!("transfers/{transfer}")),
         ("list/{id}", format!("list/{device}")),
         ("{token}", text(&invite, "token")),

@@ -36,7 +36,7 @@ fn tus(world: &World, by: &Caller, line: &str, headers: &[(&str, &str)], body: &
 fn create(world: &World, by: &Caller, length: usize, headers: &[(&str, &str)]) -> String {
     let length = length.to_string();
     let headers = [&[("Upload-Length", length.as_str())][..], headers].concat();
-    let created = tus(world, by, "POST /api/v1/tus", &headers, b"");
+    let created = tus(world, by, "POST /api/tus", &headers, b"");
     assert_eq!(created.status, 201, "{}", created.text());
     assert!(created.header("upload-expires").is_some_and(|end| end.ends_with(" GMT")) || length == "0");
     created.header("location").expect("there is an address").to_owned()
@@ -77,7 +77,7 @@ fn unfinished(
 fn a_file_grows_until_it_is_published() {
     let world = World::new();
     let ann = caller(&world, "ann");
-    let options = send_bytes(&world, Err(AuthError::Unknown), "OPTIONS /api/v1/tus", &[], "");
+    let options = send_bytes(&world, Err(AuthError::Unknown), "OPTIONS /api/tus", &[], "");
     assert_eq!((options.status, options.header("tus-version")), (204, Some("1.0.0")));
     assert!(options.header("tus-extension").is_some_and(|all| all.contains("creation-with-upload")));
 
@@ -113,7 +113,7 @@ fn a_creation_may_contain_the_whole_file() {
     let hash = format!("sha1 {}", STANDARD.encode(Sha1::digest(b"whole")));
     let with_body = |headers: &[(&str, &str)], body: &[u8]| {
         let headers = [&[METADATA, BYTES, ("Upload-Length", "5")][..], headers].concat();
-        tus(&world, &ann, "POST /api/v1/tus", &headers, body)
+        tus(&world, &ann, "POST /api/tus", &headers, body)
     };
     with_body(&[("Upload-Checksum", hash.as_str())], b"wrong").is_problem(460, "invalid");
     with_body(&[("Upload-Checksum", "crc32 AAAA")], b"whole").is_problem(400, "invalid");
@@ -126,10 +126,10 @@ fn a_creation_may_contain_the_whole_file() {
 
     // If there is no such file.
     let taken = [("Upload-Length", "0"), ("Upload-Metadata", "filename ZW1wdHk=,if_version MA==")];
-    tus(&world, &ann, "POST /api/v1/tus", &taken, b"").is_problem(412, "conflict");
+    tus(&world, &ann, "POST /api/tus", &taken, b"").is_problem(412, "conflict");
 
     let other = [("Tus-Resumable", "0.2.2"), METADATA];
-    let refused = send_bytes(&world, Ok(&ann), "POST /api/v1/tus", &other, "");
+    let refused = send_bytes(&world, Ok(&ann), "POST /api/tus", &other, "");
     refused.is_problem(412, "unsupported");
     assert_eq!(refused.header("tus-version"), Some("1.0.0"));
     assert_eq!(world.team.records().guard("uploads/ann").expect("the record is readable").record.count, 0);
@@ -141,7 +141,7 @@ fn a_creation_that_is_sent_again_finds_its_upload() {
     let ann = caller(&world, "ann");
     let create = |length: &str, more: &[(&str, &str)], body: &[u8]| {
         let headers = [&[KEY, METADATA, ("Upload-Length", length)][..], more].concat();
-        tus(&world, &ann, "POST /api/v1/tus", &headers, body)
+        tus(&world, &ann, "POST /api/tus", &headers, body)
     };
     let first = create("5", &[], b"");
     let address = first.header("location").expect("there is an address");
@@ -172,7 +172,7 @@ fn parts_of_a_file_are_joined() {
     let ed = caller(&world, "ed");
     let file = random(100_000);
     // Clients send no metadata with parts, so the address names the project.
-    let line = format!("POST /api/v1/tus?project={project}");
+    let line = format!("POST /api/tus?project={project}");
     let parts = [&file[..30_000], &file[30_000..]].map(|part| {
         let length = part.len().to_string();
         let headers = [("Upload-Length", length.as_str()), ("Upload-Concat", "partial"), BYTES];
@@ -262,7 +262,7 @@ fn numbered_pieces_have_no_address_in_tus() {
     let ann = caller(&world, "ann");
     // No header can contain this name.
     let upload = world.team.start_numbered(&ann, Some("home"), "a\nb", 5).expect("the upload starts");
-    let address = format!("/api/v1/tus/{}", upload.id());
+    let address = format!("/api/tus/{}", upload.id());
     assert_eq!(offset(&world, &ann, &address), (404, None));
     append(&world, &ann, &address, 0, b"whole").is_problem(404, "not-found");
     assert_eq!(tus(&world, &ann, &format!("DELETE {address}"), &[], b"").status, 404);

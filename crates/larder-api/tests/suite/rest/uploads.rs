@@ -319,6 +319,7 @@ fn unfinished_uploads_are_listed_for_their_user() {
     let list = |by: &Caller| ok(&world, by, "GET /api/sync/upload", Value::Null)["items"].clone();
     let listed = list(&ed);
     let expected = json!([{
+        "id": started["upload_id"],
         "upload_id": started["upload_id"],
         "project": "home",
         "path": "a.bin",

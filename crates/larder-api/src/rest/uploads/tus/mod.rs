@@ -29,8 +29,8 @@ use request::{Checksum, Creation, UPLOAD_CONCAT, UPLOAD_LENGTH, UPLOAD_METADATA,
 use std::sync::Arc;
 use tracing::Instrument;
 
-/// The address at which uploads are created.
-const ADDRESS: &str = "/api/v1/tus";
+/// The address at which uploads are created, and the earlier one.
+const ADDRESSES: [&str; 2] = ["/api/tus", "/api/v1/tus"];
 const TUS_RESUMABLE: &str = "tus-resumable";
 const TUS_VERSION: &str = "tus-version";
 const VERSION: &str = "1.0.0";
@@ -106,7 +106,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
     if !parts.is_empty() {
         let id = start(&lane, &call, new, parts).await?;
         let joined = run(&lane, &call, move |team, by| team.finish_upload(by, &id));
-        return Ok(located(&joined.await?));
+        return Ok(located(&call, &joined.await?));
     }
     let body = if body.is_end_stream() {
         None
@@ -134,7 +134,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         // it expires.
         let _ = run(&lane, &call, move |team, by| team.cancel_upload(by, &id)).await;
     }
-    Ok(located(&stored?))
+    Ok(located(&call, &stored?))
 }
 
 /// Starts an upload, which consists of `parts` if there are some, and returns its id. A repeated request gets
@@ -199,7 +199,7 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
     if upload.is_part {
         headers.insert(UPLOAD_CONCAT, HeaderValue::from_static("partial"));
     } else if !upload.parts.is_empty() {
-        let parts: Vec<String> = upload.parts.iter().map(|id| format!("{ADDRESS}/{id}")).collect();
+        let parts: Vec<String> = upload.parts.iter().map(|id| address(&call, id)).collect();
         headers.insert(UPLOAD_CONCAT, value(&format!("final;{}", parts.join(" "))));
     }
     Ok(response)
@@ -319,11 +319,16 @@ fn check_version(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// Returns the answer to a creation.
-fn located(status: &UploadStatus) -> Response<Body> {
+fn located(call: &ApiCall, status: &UploadStatus) -> Response<Body> {
     let mut response = with_offset(StatusCode::CREATED, status);
-    let address = format!("{ADDRESS}/{}", status.upload.id());
-    response.headers_mut().insert(header::LOCATION, value(&address));
+    response.headers_mut().insert(header::LOCATION, value(&address(call, &status.upload.id())));
     response
+}
+
+/// Returns the address of an upload, below the one that the client uses.
+fn address(call: &ApiCall, id: &str) -> String {
+    let [present, earlier] = ADDRESSES;
+    format!("{}/{id}", if call.uri.path().starts_with(earlier) { earlier } else { present })
 }
 
 fn with_offset(code: StatusCode, status: &UploadStatus) -> Response<Body> {
