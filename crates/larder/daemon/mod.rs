@@ -3,6 +3,7 @@
 //! - `run` starts the parts and ends them in the right order.
 //! - `http_server` opens the HTTP server.
 //! - `upkeep` runs periodic maintenance, and `scheduled` the tasks that admins have scheduled.
+//! - `reports` answers the server of a device, which asks for its state and has orders of its user.
 //! - `ready` reports the start: on standard output, and through `sd_notify` to systemd.
 //! - `background` detaches the process from its terminal.
 //! - `process` sets limits and memory of the whole process, also for short commands.
@@ -11,6 +12,7 @@ pub mod background;
 pub mod http_server;
 pub mod process;
 pub mod ready;
+mod reports;
 pub mod run;
 mod scheduled;
 pub mod sd_notify;

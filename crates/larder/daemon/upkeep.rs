@@ -2,7 +2,7 @@
 //! store what its mounts could not store. A server also removes expired records, sorts large folders, and
 //! hashes long files. `scheduled` runs the tasks that admins have scheduled.
 
-use super::scheduled;
+use super::{reports, scheduled};
 use crate::control::handlers::Operator;
 use crate::drive::open_drive::OpenDrive;
 use crate::http::counts::HttpCounts;
@@ -48,6 +48,7 @@ pub fn start(operator: &Arc<Operator>, counts: Option<&Arc<HttpCounts>>) -> Vec<
     tasks.push(tokio::spawn(collect_when_short(operator.clone())));
     tasks.push(tokio::spawn(checkpoint_in_time(operator.clone())));
     tasks.push(tokio::spawn(store_unsaved(operator.clone())));
+    tasks.push(tokio::spawn(reports::run(operator.clone())));
     if let Some(counts) = counts {
         tasks.push(tokio::spawn(sweep_hourly(operator.clone())));
         tasks.push(tokio::spawn(work_slowly(operator.clone(), OpenDrive::sort_ahead, || false)));

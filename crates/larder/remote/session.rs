@@ -254,6 +254,11 @@ impl RemoteSession {
         &*self.origin
     }
 
+    /// Returns the same client for reports, whose calls are not counted.
+    pub fn http(&self) -> &HttpOrigin {
+        &self.http
+    }
+
     /// Replaces the rules of this device, here and at the server, if their version is still `was`.
     ///
     /// # Errors
