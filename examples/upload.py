@@ -21,13 +21,14 @@ import urllib.request
 LATER = (429, 502, 503, 504)
 
 
-def call(address, body, **headers):
+def call(method, address, body, **headers):
     """Sends bytes, or a value as JSON, and returns the answer."""
     if not isinstance(body, bytes):
         body = json.dumps(body).encode()
         headers["Content-Type"] = "application/json"
     headers["Authorization"] = "Bearer " + os.environ["LARDER_TOKEN"]
-    with urllib.request.urlopen(urllib.request.Request(address, body, headers), timeout=60) as answer:
+    request = urllib.request.Request(address, body, headers, method=method)
+    with urllib.request.urlopen(request, timeout=60) as answer:
         return json.load(answer)
 
 
@@ -47,7 +48,7 @@ def description(path, state, destination):
 
 def send_missing(file, state, address, size):
     """Sends the chunks that the server does not have. Returns the file if it was published before."""
-    progress = call(address + "/resume", {})
+    progress = call("PATCH", address, {})
     for part in progress["missing_ranges"]:
         for number in range(part["first"], part["last"] + 1):
             file.seek(number * size)
@@ -56,15 +57,15 @@ def send_missing(file, state, address, size):
                 sys.exit("the file was changed while it was uploaded")
             digest = base64.b64encode(hashlib.sha256(chunk).digest()).decode()
             headers = {"Content-Type": "application/octet-stream", "Content-Digest": f"sha-256=:{digest}:"}
-            call(f"{address}/chunk/{number}", chunk, **headers)
+            call("POST", f"{address}/chunks/{number}", chunk, **headers)
     return progress["file"]
 
 
 def main(server, path, destination):
     with open(path, "rb") as file:
         state = os.fstat(file.fileno())
-        upload = call(server + "/api/sync/upload/start", description(path, state, destination))
-        address = f"{server}/api/sync/upload/{upload['upload_id']}"
+        upload = call("POST", server + "/api/uploads", description(path, state, destination))
+        address = f"{server}/api/uploads/{upload['id']}"
         published = None
         while not published:
             try:

@@ -14,9 +14,9 @@ server=$1 file=$2 project=${3%%/*} folder=${3#"${3%%/*}"}
 chunk=$(mktemp)
 trap 'rm -f "$chunk"' EXIT
 
-# Posts to the server, and prints the answer. Tries again while the server is away or busy. Arguments: path,
-# media type, body as for curl, and further options of curl.
-post() {
+# Sends a request, and prints the answer. Tries again while the server is away or busy. Arguments: path below
+# /api, media type, body as for curl, and further options of curl.
+send() {
     local path=$1 media=$2 body=$3 answer status
     shift 3
     while true; do
@@ -25,7 +25,7 @@ post() {
         answer=$(curl --silent --show-error --max-time 600 --write-out '\n%{http_code}' \
             --config <(printf 'header = "Authorization: Bearer %s"\n' "$LARDER_TOKEN") \
             --header "Content-Type: $media" --data-binary "$body" "$@" \
-            "$server/api/sync/upload/$path") || answer=${answer/%[12]??/000}
+            "$server/api/$path") || answer=${answer/%[12]??/000}
         status=${answer##*$'\n'}
         answer=${answer%$'\n'*}
         case $status in
@@ -55,11 +55,11 @@ modified() {
 before=$(modified)
 new="\"project\":$(quoted "$project"),\"file_path\":$(quoted "${folder%/}/")"
 new+=",\"file_name\":$(quoted "$(basename "$file")"),\"total_size\":$(stat -c %s "$file")"
-upload=$(post start application/json "{$new,\"modified_at\":\"$before\"}")
-id=$(field upload_id "$upload")
+upload=$(send uploads application/json "{$new,\"modified_at\":\"$before\"}")
+id=$(field id "$upload")
 size=$(field chunk_size "$upload")
 while true; do
-    progress=$(post "$id/resume" application/json '{}')
+    progress=$(send "uploads/$id" application/json '{}' --request PATCH)
     [ "$(field completed "$progress")" = true ] && break
     number=$(field resume_from_chunk "$progress")
     dd if="$file" of="$chunk" bs="$size" skip="$number" count=1 status=none
@@ -68,7 +68,7 @@ while true; do
         exit 1
     fi
     digest=$(openssl dgst -sha256 -binary "$chunk" | base64)
-    post "$id/chunk/$number" application/octet-stream "@$chunk" \
+    send "uploads/$id/chunks/$number" application/octet-stream "@$chunk" \
         --header "Content-Digest: sha-256=:$digest:" >/dev/null
 done
 echo "uploaded $file"
