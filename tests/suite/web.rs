@@ -71,6 +71,14 @@ fn devices_are_managed_in_a_browser() {
 }
 
 #[test]
+fn a_mount_is_looked_after_in_a_browser() {
+    if let Some(why) = lacking(true, &[]) {
+        return skip(&why);
+    }
+    check("mount");
+}
+
+#[test]
 fn settings_are_changed_in_a_browser() {
     check("settings");
 }

@@ -52,17 +52,17 @@ test("a program gets a password of its own, and loses it", async () => {
 test("a new computer appears by itself, and hides a folder", async () => {
   const page = await openDevices({ size: "phone", scheme: "dark" });
   await page.getByRole("button", { name: "Add a device" }).click();
-  await server.send("POST", "/api/v1/devices", { by: anna, body: { name: "Studio" } });
+  await server.send("POST", "/api/devices", { by: anna, body: { name: "Studio" } });
   await page.getByText("“Studio” can use your files now").waitFor();
   await page.keyboard.press("Escape");
   await page.getByRole("link", { name: "Studio" }).click();
   await page.getByRole("button", { name: "Folders in home" }).click();
   const choice = page.getByRole("combobox", { name: "Videos on this device" });
-  const saved = page.waitForResponse(/selective\/configure/);
   await choice.selectOption("Hidden");
-  assert.deepEqual((await (await saved).json()).folders, [
-    { path: "Videos", enabled: false, include_subfolders: true },
-  ]);
+  await page.getByText("“Videos”: Hidden").waitFor();
+  const { rules } = await (await server.send("GET", "/api/devices/Studio/rules", { by: anna })).json();
+  assert.deepEqual(rules, [{ text: "exclude /Videos", path: "Videos", placement: "excluded" }]);
+  assert.ok(await page.getByRole("button", { name: "Pause" }).isDisabled(), "it is offline");
   await assertAccessible(page);
 
   await page.getByRole("button", { name: "Add", exact: true }).click();

@@ -8,10 +8,10 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
 const built = fileURLToPath(new URL("../../../../target/debug/larder", import.meta.url));
+export const program = process.env.LARDER_BIN ?? built;
 
 export async function startServer() {
   const folder = await mkdtemp(join(tmpdir(), "larder-web-"));
-  const program = process.env.LARDER_BIN ?? built;
   const env = { ...process.env, HOME: folder, XDG_RUNTIME_DIR: folder };
   const own = ["--data", join(folder, "data")];
   const child = spawn(program, [...own, "up", "--no-mount", "--listen", "127.0.0.1:0"], { env });
@@ -49,13 +49,13 @@ export async function startServer() {
   return server;
 }
 
-/** Returns what the server prints until it is ready. */
-function firstLines(child) {
+/** Returns what the program prints until it is ready. */
+export function firstLines(child, ready = /Ready\./) {
   return new Promise((resolve, reject) => {
     let text = "";
     const read = (data) => {
       text += data;
-      if (text.includes("Ready.")) resolve(text);
+      if (ready.test(text)) resolve(text);
     };
     child.stdout.on("data", read);
     child.stderr.on("data", read);

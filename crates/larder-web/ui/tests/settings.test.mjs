@@ -80,30 +80,33 @@ test("a user changes the password, and then needs a code", async () => {
   assertNoFaults(page);
 });
 
-test("a speed applies to chosen hours of the week", async () => {
+test("each hour of the week has a speed of its own", async () => {
   const page = await openSettings(await server.addUser("ben"), { scheme: "dark" });
-  const saved = () => page.waitForResponse((answer) => answer.request().method() === "POST");
-  let answer = saved();
-  await page.getByLabel("Download at most").fill("2");
-  await page.keyboard.press("Tab");
-  assert.equal((await (await answer).json()).download_speed_limit, 2_000_000);
-
+  /** Returns the windows that the server has after a change. */
+  async function saved(change) {
+    const answer = page.waitForResponse((answer) => answer.request().method() === "PUT");
+    await change();
+    return (await (await answer).json()).windows;
+  }
+  const enter = (speed, label, value) =>
+    saved(async () => {
+      await page.getByRole("listitem", { name: speed }).getByLabel(label).fill(value);
+      await page.keyboard.press("Tab");
+    });
   const hour = (name) => page.getByRole("gridcell", { name, exact: true });
-  const [from, to] = [await hour("Monday, 8:00").boundingBox(), await hour("Friday, 17:00").boundingBox()];
-  answer = saved();
-  await page.mouse.move(from.x + 4, from.y + 4);
-  await page.mouse.down();
-  await page.mouse.move(to.x + 4, to.y + 4);
-  await page.mouse.up();
-  assert.deepEqual((await (await answer).json()).windows, ["mon,tue,wed,thu,fri 08:00-18:00"]);
+  await enter("Speed 1", "Download at most", "2");
+  const work = { window: "mon,tue,wed,thu,fri 08:00-18:00", up: null, down: 2_000_000 };
+  assert.deepEqual(await saved(() => hour("Monday, 8:00").dragTo(hour("Friday, 17:00"))), [work]);
 
-  answer = saved();
-  await page.getByRole("grid").focus();
-  await page.keyboard.press("Space");
-  assert.equal((await (await answer).json()).windows.length, 2);
+  await page.getByRole("button", { name: "Another speed" }).click();
+  await enter("Speed 2", "Upload at most", "0.5");
+  const night = { window: "mon 00:00-01:00", up: 500_000, down: null };
+  assert.deepEqual(await saved(() => page.getByRole("grid").press("Space")), [night, work]);
   await page.reload();
   await page.getByRole("gridcell", { name: "Monday, 0:00", exact: true, selected: true }).waitFor();
   await assertAccessible(page);
+  const always = await saved(() => page.getByRole("button", { name: "All week" }).click());
+  assert.deepEqual(always, [{ ...night, window: "00:00-24:00" }]);
   assertNoFaults(page);
 });
 

@@ -38,7 +38,7 @@ async function open() {
   page.setDefaultTimeout(60_000);
   page.on("dialog", (dialog) => dialog.accept());
   page.sent = [];
-  page.on("request", (request) => request.url().includes("/api/v1/tus") && page.sent.push(request));
+  page.on("request", (request) => request.url().includes("/api/tus") && page.sent.push(request));
   await logIn(page, anna);
   await page.getByRole("button", { name: "Add", exact: true }).waitFor();
   return page;
@@ -175,7 +175,7 @@ test("a reload, an ended session and a lost connection interrupt no upload", asy
   await page.getByRole("button", { name: "Pause" }).click();
   await panel(page).getByText("Paused").waitFor();
   await server.send("DELETE", "/api/auth/sessions", { by: anna });
-  await page.route("**/api/v1/tus/**", (route) => route.abort("connectionreset"), { times: 2 });
+  await page.route("**/api/tus/**", (route) => route.abort("connectionreset"), { times: 2 });
   await page.getByRole("button", { name: "Go on" }).click();
   const again = page.getByRole("dialog", { name: "Log in" });
   await again.getByLabel("Password").fill(anna.password);

@@ -23,8 +23,10 @@ export type Role = Member["role"];
 
 /** A device, or an app password. */
 export type Token = Schemas["TokenEntry"];
-/** The folders of a project that a device shows or hides. */
-export type Selection = Schemas["Selection"];
+/** A computer with Larder, and what it reports. */
+export type Device = Schemas["Device"];
+/** What a device does with a folder. */
+export type Placement = Schemas["FolderPlacement"];
 export type Schedule = Schemas["ScheduleEntry"];
 /** A user, as admins see them. */
 export type User = Schemas["User"];

@@ -18,6 +18,7 @@ const texts = words({
     where: "Where it is",
     server: "On the server",
     part: "Partly on the server",
+    kept: "set to always keep",
     online: "online",
     seen: (time: string) => `last seen ${time}`,
     changed: (time: string) => `Changed ${time}`,
@@ -28,6 +29,7 @@ const texts = words({
     where: "Wo es ist",
     server: "Auf dem Server",
     part: "Teilweise auf dem Server",
+    kept: "soll immer bleiben",
     online: "online",
     seen: (time) => `zuletzt da: ${time}`,
     changed: (time) => `Geändert: ${time}`,
@@ -76,7 +78,7 @@ interface Place {
 /** The server and the devices that have the content. */
 function Places(props: { entry: Entry }) {
   const places = createMemo((): Place[] => {
-    const { residency, held_by } = props.entry;
+    const { residency, held_by, on_devices = [] } = props.entry;
     const isWhole = residency === "available";
     const server = { icon: "jar" as const, name: isWhole ? texts().server : texts().part, isWhole };
     const devices = held_by.map(({ name, online, last_seen_at }) => ({
@@ -85,7 +87,13 @@ function Places(props: { entry: Entry }) {
       note: online ? texts().online : last_seen_at ? texts().seen(when(last_seen_at)) : undefined,
       isWhole: online,
     }));
-    return residency === "online-only" ? devices : [server, ...devices];
+    const keeping = on_devices.map(({ name }) => ({
+      icon: "laptop" as const,
+      name,
+      note: texts().kept,
+      isWhole: false,
+    }));
+    return [...(residency === "online-only" ? [] : [server]), ...devices, ...keeping];
   });
   return (
     <section class="stack">

@@ -2,7 +2,7 @@
 
 import { For, Show, onMount } from "solid-js";
 import { address, to } from "../address";
-import type { Token } from "../api/types";
+import type { Device, Token } from "../api/types";
 import { date, exactly, until } from "../format";
 import { offerAdditions } from "../frame/tabs";
 import { Card } from "../parts/card";
@@ -14,9 +14,13 @@ import { Bones } from "../parts/states";
 import { words } from "../words";
 import { AddDevice } from "./add-device";
 import { DevicePage } from "./device-page";
-import { loadTokens, tokens } from "./devices";
+import "./devices.css";
+import { loadDevices, loadTokens, tokens } from "./devices";
+import { follow } from "./follow";
 import { lastUse } from "./last-use";
+import { StateTags } from "./state";
 import { askForName, askToRemove } from "./token-dialogs";
+import { TransfersCard } from "./transfers-card";
 
 const texts = words({
   en: {
@@ -64,6 +68,7 @@ export default function DevicesPage() {
 
 function AllDevices() {
   const of = (kind: Token["kind"]) => tokens()!.filter((token) => token.kind === kind);
+  const devices = follow(loadDevices);
   const add = () => openDialog((close) => <AddDevice onClose={close} />);
   offerAdditions(() => [{ name: texts().add, icon: "laptop", run: add }]);
   return (
@@ -81,9 +86,10 @@ function AllDevices() {
         <div class="body">
           <Card title={texts().devices} note={texts().devicesNote}>
             <For each={of("device")} fallback={<li class="dim">{texts().noDevice}</li>}>
-              {(token) => <TokenRow token={token} />}
+              {(token) => <TokenRow token={token} device={devices()?.find(({ id }) => id === token.id)} />}
             </For>
           </Card>
+          <TransfersCard devices={devices() ?? []} />
           <Card title={texts().apps} note={texts().appsNote}>
             <For each={of("app")} fallback={<li class="dim">{texts().noApp}</li>}>
               {(token) => <TokenRow token={token} />}
@@ -95,11 +101,11 @@ function AllDevices() {
   );
 }
 
-function TokenRow(props: { token: Token }) {
+function TokenRow(props: { token: Token; device?: Device }) {
   const isDevice = () => props.token.kind === "device";
   const facts = () =>
     [
-      lastUse(props.token),
+      isDevice() ? props.device?.state?.system : lastUse(props.token),
       texts().made(date(props.token.made)),
       props.token.expires && texts().ends(until(props.token.expires)),
       props.token.scopes === "read" && texts().read,
@@ -107,16 +113,16 @@ function TokenRow(props: { token: Token }) {
   return (
     <li>
       <Icon name={isDevice() ? "laptop" : "lock"} />
-      <span class="grow">
+      <span class="grow lines">
         <Show when={isDevice()} fallback={<span class="strong">{props.token.name}</span>}>
           <a class="strong" href={to("devices", props.token.id)}>
             {props.token.name}
           </a>
         </Show>
-        <br />
         <small class="dim" title={props.token.last_used ? exactly(props.token.last_used.time) : undefined}>
           {facts().join(" · ")}
         </small>
+        <Show when={props.device}>{(device) => <StateTags device={device()} />}</Show>
       </span>
       <button
         class="btn icon"

@@ -3,7 +3,7 @@
 import { createSignal } from "solid-js";
 import { base } from "../address";
 import { call } from "../api/call";
-import type { Page, Token } from "../api/types";
+import type { Device, Page, Schemas, Token } from "../api/types";
 import { me } from "../session/session";
 
 const [tokens, setTokens] = createSignal<Token[]>();
@@ -15,6 +15,17 @@ export const serverAddress = location.origin + base;
 export async function loadTokens() {
   const query = { user: me()!.user, limit: 1000 };
   setTokens((await call<Page<Token>>("GET", "/api/tokens", { query })).items);
+}
+
+/** Returns the devices of the user, and asks them for their state, which later calls return. */
+export async function loadDevices(): Promise<Device[]> {
+  const query = { user: me()!.user, limit: 1000 };
+  return (await call<Page<Device>>("GET", "/api/devices", { query })).items;
+}
+
+/** Lets a device do something. Its state shows the result. */
+export async function order(device: string, body: Schemas["NewOrder"]) {
+  await call("POST", `/api/devices/${device}/orders`, { body });
 }
 
 export async function renameToken(token: Token, name: string) {

@@ -67,7 +67,7 @@ export function NewSchedule(props: { device: string; onClose: () => void; onAdde
       time_zone: Intl.DateTimeFormat().resolvedOptions().timeZone,
       sync_deletions: field("deletions") === "on",
     };
-    setMade((await call<Schedule>("POST", "/api/sync/schedule/create", { body })).schedule_id);
+    setMade((await call<Schedule>("POST", "/api/schedules", { body })).id);
     props.onAdded();
   }
 

@@ -55,7 +55,7 @@ const texts = words({
 export function SchedulesCard(props: { device: string }) {
   const [schedules, { refetch }] = createResource(async () => {
     const query = { limit: 1000 };
-    const all = await call<Page<Schedule>>("GET", "/api/sync/schedule/list", { query });
+    const all = await call<Page<Schedule>>("GET", "/api/schedules", { query });
     return all.items.filter((schedule) => schedule.device_id === props.device);
   });
 
@@ -84,14 +84,13 @@ export function SchedulesCard(props: { device: string }) {
 }
 
 function ScheduleRow(props: { schedule: Schedule; onChange: () => void }) {
-  const send = (method: string, command?: string) =>
+  const send = (method: string, below = "", body?: object) =>
     attempt(async () => {
-      const steps = [props.schedule.schedule_id, command].filter(Boolean).join("/");
-      await call(method, `/api/sync/schedule/${steps}`);
+      await call(method, `/api/schedules/${props.schedule.id}${below}`, { body });
       props.onChange();
     });
   const commands = () => [
-    { name: texts().run, icon: "play" as const, run: () => send("POST", "run") },
+    { name: texts().run, icon: "play" as const, run: () => send("POST", "/runs") },
     { name: texts().remove, icon: "trash" as const, isDangerous: true, run: () => send("DELETE") },
   ];
   const places = () => `${props.schedule.local_path} ⇄ ${props.schedule.remote_path}`;
@@ -109,7 +108,7 @@ function ScheduleRow(props: { schedule: Schedule; onChange: () => void }) {
         role="switch"
         aria-checked={props.schedule.enabled}
         aria-label={`${texts().enabled}: ${places()}`}
-        onClick={() => send("POST", props.schedule.enabled ? "disable" : "enable")}
+        onClick={() => send("PATCH", "", { enabled: !props.schedule.enabled })}
       />
       <button
         class="btn icon"

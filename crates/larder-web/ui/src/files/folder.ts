@@ -135,7 +135,8 @@ export function createFolder(address: Accessor<FolderAddress>) {
     for (const items of pages().values()) {
       const at = items.findIndex((item) => item.id === entry.id && item.name === entry.name);
       if (at < 0) continue;
-      items[at] = entry;
+      // Events are for all members, so they name no devices of this user.
+      items[at] = { ...entry, on_devices: items[at]!.on_devices };
       setPages((known) => known);
       return true;
     }

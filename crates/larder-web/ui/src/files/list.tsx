@@ -12,8 +12,15 @@ import { Row, type RowActions } from "./row";
 import type { Selection } from "./selection";
 
 const texts = words({
-  en: { files: "Files", name: "Name", changed: "Changed", size: "Size", all: "Select all" },
-  de: { files: "Dateien", name: "Name", changed: "Geändert", size: "Größe", all: "Alle auswählen" },
+  en: { files: "Files", name: "Name", where: "Where", changed: "Changed", size: "Size", all: "Select all" },
+  de: {
+    files: "Dateien",
+    name: "Name",
+    where: "Wo",
+    changed: "Geändert",
+    size: "Größe",
+    all: "Alle auswählen",
+  },
 });
 
 const rowHeights = { desk: 40, phone: 58 };
@@ -64,6 +71,7 @@ export function List(props: ListProps) {
         <Heading folder={props.folder} key="name">
           {texts().name}
         </Heading>
+        <span role="columnheader">{texts().where}</span>
         <Heading folder={props.folder} key="modified_at" isNumber>
           {texts().changed}
         </Heading>

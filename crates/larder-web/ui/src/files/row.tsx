@@ -13,6 +13,7 @@ import type { Folder } from "./folder";
 import { projectOf, stemLength } from "./paths";
 import type { Selection } from "./selection";
 import { Thumbnail } from "./thumbnail";
+import { Where, holder } from "./where";
 
 const texts = words({
   en: {
@@ -125,11 +126,17 @@ function EntryRow(props: RowProps & { entry: Entry }) {
           <NewName name={props.entry.name} onEnd={(name) => props.onRename(props.entry, name)} />
         </Show>
         <small class="dim phone clip">
-          {[props.placeOf?.(props.entry), when(props.entry.modified_at), extent(props.entry)]
+          {[
+            props.placeOf?.(props.entry),
+            when(props.entry.modified_at),
+            extent(props.entry),
+            holder(props.entry),
+          ]
             .filter(Boolean)
             .join(" · ")}
         </small>
       </span>
+      <Where entry={props.entry} isPast={!!props.folder.address().at} />
       <span class="num dim desk" role="gridcell" title={exactly(props.entry.modified_at)}>
         {when(props.entry.modified_at)}
       </span>

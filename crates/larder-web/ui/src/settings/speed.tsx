@@ -1,120 +1,151 @@
-// How fast all devices of the user together may be, and at which hours of the week.
+// How fast a device, or all devices of the user together, may be at each hour of the week.
 
-import { Show, createSignal, onMount } from "solid-js";
+import { Index, Show, createSignal, onMount } from "solid-js";
 import { call } from "../api/call";
 import type { Schemas } from "../api/types";
 import { Card } from "../parts/card";
-import { attempt, report } from "../parts/messages";
+import { attempt } from "../parts/messages";
 import { words } from "../words";
 import "./settings.css";
-import { hoursOf, windowsOf } from "./week";
+import { weekOf, windowsOf, type Speed, type Week } from "./week";
 import { WeekGrid } from "./week-grid";
-
-type Limits = Schemas["BandwidthLimits"];
 
 const megabyte = 1_000_000;
 
 const texts = words({
   en: {
     title: "Speed over the week",
-    note: "For all your devices together. Drag over the hours to choose when it applies.",
+    all: "For all your devices together. ",
+    note: "Enter a speed, and drag over its hours, by the server’s clock.",
+    speed: (n: number) => `Speed ${n}`,
     down: "Download at most",
     up: "Upload at most",
-    unit: "MB/s",
-    none: "no limit",
-    hours: "Hours with these limits",
-    zone: "Without a coloured hour, it always applies. The hours are those of the server’s clock.",
-    own: "These limits were set with `larder limit`. A change here replaces them:",
-    saved: "Changed the speed",
+    hours: "Hours with a limit",
+    always: "All week",
+    another: "Another speed",
   },
   de: {
     title: "Geschwindigkeit in der Woche",
-    note: "Für alle deine Geräte zusammen. Ziehe über die Stunden, in denen sie gilt.",
+    all: "Für alle deine Geräte zusammen. ",
+    note: "Gib ein Tempo ein und ziehe über seine Stunden. Es zählt die Uhr des Servers.",
+    speed: (n) => `Tempo ${n}`,
     down: "Herunterladen höchstens",
     up: "Hochladen höchstens",
-    unit: "MB/s",
-    none: "frei",
-    hours: "Stunden mit diesen Grenzen",
-    zone: "Ohne farbige Stunde gilt sie immer. Es zählt die Uhr des Servers.",
-    own: "Diese Grenzen kommen von `larder limit`. Eine Änderung hier ersetzt sie:",
-    saved: "Geschwindigkeit geändert",
+    hours: "Stunden mit einer Grenze",
+    always: "Ganze Woche",
+    another: "Weiteres Tempo",
   },
 });
 
-export function SpeedCard() {
-  const [limits, setLimits] = createSignal<Limits>();
-  const [hours, setHours] = createSignal(new Set<number>());
+/** Without the id of a `device`, it is for all of them. */
+export function SpeedCard(props: { device?: string }) {
+  const address = props.device ? `/api/devices/${props.device}/limits` : "/api/me/limits";
+  const [week, setWeek] = createSignal<Week>();
+  /** The speed that hours get. */
+  const [chosen, setChosen] = createSignal(0);
+  /** The last request. The next one waits for it, so that the last change counts. */
+  let saving = Promise.resolve();
 
-  function take(limits: Limits) {
-    setLimits(limits);
-    setHours(hoursOf(limits.windows));
+  async function load() {
+    setWeek(weekOf((await call<Schemas["Speeds"]>("GET", address)).windows));
+    setChosen(0);
   }
-  onMount(() => attempt(async () => take(await call<Limits>("GET", "/api/sync/bandwidth/limit"))));
+  onMount(() => attempt(load));
 
-  function save(change: { up?: number; down?: number; hours?: Set<number> }) {
-    const chosen = change.hours ?? hours();
-    const up = change.up ?? limits()!.upload_speed_limit ?? 0;
-    const down = change.down ?? limits()!.download_speed_limit ?? 0;
-    setHours(chosen);
-    // Without a speed there is nothing to apply at these hours: they count once there is one.
-    if (change.hours && !up && !down) return;
-    const body = { upload_speed_limit: up, download_speed_limit: down, windows: windowsOf(chosen) };
-    attempt(async () => {
-      setLimits(await call<Limits>("POST", "/api/sync/bandwidth/limit", { body }));
-      report(texts().saved);
-    });
+  function save(change: Partial<Week>) {
+    const body = { windows: windowsOf(setWeek({ ...week()!, ...change })) };
+    const saved = saving.then(() => call<void>("PUT", address, { body }));
+    // After a refusal, the page shows what applies.
+    saving = saved.catch(() => attempt(load));
+    attempt(() => saved);
   }
 
-  /** Limits that differ by direction and hour have texts only. */
-  const isOwn = () => {
-    const { windows, upload_limit, download_limit } = limits()!;
-    return windows.length === 0 && /:/.test(upload_limit + download_limit);
-  };
+  function change(place: number, rates: Speed) {
+    setChosen(place);
+    save({ speeds: week()!.speeds.map((speed, at) => (at === place ? { ...speed, ...rates } : speed)) });
+  }
 
+  function add() {
+    setChosen(week()!.speeds.length);
+    setWeek({ ...week()!, speeds: [...week()!.speeds, {}] });
+  }
+
+  const nameOf = (place: number) => texts().speed(place + 1);
   return (
-    <Show when={limits()}>
-      {(limits) => (
-        <Card title={texts().title} note={texts().note}>
-          <Rate
-            label={texts().down}
-            value={limits().download_speed_limit}
-            onChange={(down) => save({ down })}
-          />
-          <Rate label={texts().up} value={limits().upload_speed_limit} onChange={(up) => save({ up })} />
+    <Show when={week()}>
+      {(week) => (
+        <Card title={texts().title} note={(props.device ? "" : texts().all) + texts().note}>
           <li>
-            <WeekGrid label={texts().hours} hours={hours()} onChange={(hours) => save({ hours })} />
+            <WeekGrid
+              label={texts().hours}
+              hours={week().hours}
+              speed={chosen()}
+              nameOf={nameOf}
+              onChange={(hours) => save({ hours })}
+            />
           </li>
-          <li class="small dim">{texts().zone}</li>
-          <Show when={isOwn()}>
-            <li class="small warn">
-              {texts().own} ↓ {limits().download_limit} ↑ {limits().upload_limit}
-            </li>
-          </Show>
+          <Index each={week().speeds}>
+            {(speed, place) => (
+              <li class="speed" aria-label={nameOf(place)}>
+                <button
+                  data-shade={place % 3}
+                  aria-label={nameOf(place)}
+                  aria-pressed={chosen() === place}
+                  onClick={() => setChosen(place)}
+                >
+                  {place + 1}
+                </button>
+                <Rate
+                  arrow="↓"
+                  label={texts().down}
+                  value={speed().down}
+                  onChange={(down) => change(place, { down })}
+                />
+                <Rate
+                  arrow="↑"
+                  label={texts().up}
+                  value={speed().up}
+                  onChange={(up) => change(place, { up })}
+                />
+              </li>
+            )}
+          </Index>
+          <li>
+            <button class="btn quiet" onClick={() => save({ hours: week().hours.map(chosen) })}>
+              {texts().always}
+            </button>
+            <button class="btn quiet" onClick={add}>
+              {texts().another}
+            </button>
+          </li>
         </Card>
       )}
     </Show>
   );
 }
 
-function Rate(props: { label: string; value?: number | null; onChange: (bytes: number) => void }) {
+interface RateProps {
+  arrow: string;
+  label: string;
+  value?: number | null;
+  onChange: (bytes: number | null) => void;
+}
+
+function Rate(props: RateProps) {
   return (
-    <li>
-      <label class="grow" for={props.label}>
-        {props.label}
-      </label>
-      <span class="input rate">
-        <input
-          id={props.label}
-          class="grow bare"
-          type="number"
-          min="0"
-          step="any"
-          placeholder={texts().none}
-          value={props.value ? props.value / megabyte : ""}
-          onChange={(event) => props.onChange(Math.round(Number(event.currentTarget.value) * megabyte))}
-        />
-        <small class="dim">{texts().unit}</small>
-      </span>
-    </li>
+    <label class="input rate" title={props.label}>
+      <span aria-hidden="true">{props.arrow}</span>
+      <input
+        class="grow bare"
+        aria-label={props.label}
+        type="number"
+        min="0"
+        step="any"
+        placeholder="∞"
+        value={props.value ? props.value / megabyte : ""}
+        onChange={(event) => props.onChange(Math.round(Number(event.currentTarget.value) * megabyte) || null)}
+      />
+      <small class="dim">MB/s</small>
+    </label>
   );
 }

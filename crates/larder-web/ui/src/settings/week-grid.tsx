@@ -3,12 +3,18 @@
 import { For, createSignal } from "solid-js";
 import { weekday, weekdays } from "../devices/weekdays";
 import "./settings.css";
+import { free } from "./week";
 
 interface WeekGridProps {
   label: string;
-  hours: Set<number>;
+  /** The number of the speed of each hour. */
+  hours: number[];
+  /** The speed that chosen hours get. Those that have it already lose it. */
+  speed: number;
+  /** Returns the name of a speed. */
+  nameOf: (speed: number) => string;
   /** Gets the hours once the user has finished a change. */
-  onChange: (hours: Set<number>) => void;
+  onChange: (hours: number[]) => void;
 }
 
 const hoursOfDay = Array.from({ length: 24 }, (_, hour) => hour);
@@ -16,11 +22,16 @@ const steps: Record<string, number> = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -
 
 export function WeekGrid(props: WeekGridProps) {
   /** The hours while the user drags over them. */
-  const [draft, setDraft] = createSignal<Set<number>>();
+  const [draft, setDraft] = createSignal<number[]>();
   const [at, setAt] = createSignal(0);
   const hours = () => draft() ?? props.hours;
   let from = 0;
-  let isAdding = true;
+
+  /** Returns the hours after a choice of all between two corners. */
+  function changed(first: number, last: number): number[] {
+    const speed = props.hours[first] === props.speed ? free : props.speed;
+    return props.hours.map((old, hour) => (isInside(hour, first, last) ? speed : old));
+  }
 
   function hourAt(event: PointerEvent): number | undefined {
     const cell = document.elementFromPoint(event.clientX, event.clientY)?.closest<HTMLElement>("[data-hour]");
@@ -32,13 +43,12 @@ export function WeekGrid(props: WeekGridProps) {
     if (hour === undefined) return;
     (event.currentTarget as Element).setPointerCapture(event.pointerId);
     from = hour;
-    isAdding = !props.hours.has(hour);
-    setDraft(withRectangle(props.hours, from, hour, isAdding));
+    setDraft(changed(from, hour));
   }
 
   function move(event: PointerEvent) {
     const hour = draft() && hourAt(event);
-    if (hour !== undefined) setDraft(withRectangle(props.hours, from, hour, isAdding));
+    if (hour !== undefined) setDraft(changed(from, hour));
   }
 
   function end() {
@@ -50,8 +60,7 @@ export function WeekGrid(props: WeekGridProps) {
   function onKeyDown(event: KeyboardEvent) {
     const step = steps[event.key];
     if (step !== undefined) setAt((at() + step + 168) % 168);
-    else if (event.key === " ")
-      props.onChange(withRectangle(props.hours, at(), at(), !props.hours.has(at())));
+    else if (event.key === " ") props.onChange(changed(at(), at()));
     else return;
     event.preventDefault();
   }
@@ -83,16 +92,24 @@ export function WeekGrid(props: WeekGridProps) {
           <div role="row">
             <span role="rowheader">{weekday(day, "short")}</span>
             <For each={hoursOfDay}>
-              {(hour) => (
-                <span
-                  id={`hour-${row() * 24 + hour}`}
-                  role="gridcell"
-                  aria-label={`${weekday(day)}, ${hour}:00`}
-                  aria-selected={hours().has(row() * 24 + hour)}
-                  classList={{ at: at() === row() * 24 + hour }}
-                  data-hour={row() * 24 + hour}
-                />
-              )}
+              {(hour) => {
+                const place = row() * 24 + hour;
+                const speed = () => hours()[place]!;
+                return (
+                  <span
+                    id={`hour-${place}`}
+                    role="gridcell"
+                    aria-label={`${weekday(day)}, ${hour}:00`}
+                    aria-selected={speed() !== free}
+                    title={speed() === free ? undefined : props.nameOf(speed())}
+                    classList={{ at: at() === place }}
+                    data-hour={place}
+                    data-shade={speed() % 3}
+                  >
+                    {speed() > 0 && speed() + 1}
+                  </span>
+                );
+              }}
             </For>
           </div>
         )}
@@ -101,16 +118,9 @@ export function WeekGrid(props: WeekGridProps) {
   );
 }
 
-/** Returns the hours with all between two corners added or removed. */
-function withRectangle(hours: Set<number>, one: number, other: number, isAdding: boolean): Set<number> {
-  const changed = new Set(hours);
+/** True for an hour in the rectangle between two others. */
+function isInside(hour: number, one: number, other: number): boolean {
   const between = (value: number, a: number, b: number) => value >= Math.min(a, b) && value <= Math.max(a, b);
-  for (let hour = 0; hour < 168; hour += 1) {
-    const isInside =
-      between(hour % 24, one % 24, other % 24) &&
-      between(Math.floor(hour / 24), Math.floor(one / 24), Math.floor(other / 24));
-    if (isInside && isAdding) changed.add(hour);
-    if (isInside && !isAdding) changed.delete(hour);
-  }
-  return changed;
+  const day = (hour: number) => Math.floor(hour / 24);
+  return between(hour % 24, one % 24, other % 24) && between(day(hour), day(one), day(other));
 }

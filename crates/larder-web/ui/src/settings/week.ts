@@ -1,50 +1,52 @@
-// The hours of a week at which a limit applies, and the texts with which the server writes them, such as
-// `mon-fri 08:00-18:00`.
+// The speed of each hour of a week, and the windows in which the server writes that, such as
+// `mon,tue 08:00-18:00`.
+
+import type { Schemas } from "../api/types";
+
+type SpeedWindow = Schemas["SpeedWindow"];
+/** Bytes in a second; `null` without a limit. */
+export type Speed = Omit<SpeedWindow, "window">;
+
+export interface Week {
+  speeds: Speed[];
+  /** The place in `speeds` for each hour from Monday, 0:00; `free` without a limit. */
+  hours: number[];
+}
+
+export const free = -1;
 
 const days = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const dayHours = 24;
 const weekHours = 7 * dayHours;
 
-/** Returns the hours from Monday, 0:00, in which a window is open. */
-export function hoursOf(windows: string[]): Set<number> {
-  const hours = new Set<number>();
-  for (const window of windows) {
-    const [times, names = "mon-sun"] = window.split(" ").reverse() as [string, string?];
+/** Returns the week of the windows in an answer, none of which goes beyond midnight. */
+export function weekOf(windows: SpeedWindow[]): Week {
+  const speeds: Speed[] = [];
+  const hours = Array<number>(weekHours).fill(free);
+  for (const { window, up, down } of windows) {
+    const isSame = (speed: Speed) => speed.up === up && speed.down === down;
+    if (!speeds.some(isSame)) speeds.push({ up, down });
+    const [times, names] = window.split(" ").reverse() as [string, string?];
     const [from, to] = times.split("-").map((time) => Number(time.slice(0, 2)) + Number(time.slice(3)) / 60);
-    // A window can end on the next day.
-    const end = to! > from! ? to! : to! + dayHours;
-    for (const day of names.split(",").flatMap(range))
-      for (let hour = Math.floor(from!); hour < end; hour += 1)
-        hours.add((day * dayHours + hour) % weekHours);
+    for (const name of names?.split(",") ?? days) {
+      const start = days.indexOf(name) * dayHours;
+      hours.fill(speeds.findIndex(isSame), start + Math.floor(from!), start + Math.ceil(to!));
+    }
   }
-  return hours;
+  return { speeds: speeds.length > 0 ? speeds : [{}], hours };
 }
 
-/** Returns the windows of these hours. Days with the same ones share theirs. */
-export function windowsOf(hours: Set<number>): string[] {
-  const shared = new Map<string, string[]>();
+/** Returns a window for each run of hours with the same speed. */
+export function windowsOf({ speeds, hours }: Week): SpeedWindow[] {
+  const windows: SpeedWindow[] = [];
+  const clock = (hour: number) => `${String(hour).padStart(2, "0")}:00`;
   days.forEach((name, day) => {
-    for (const times of runsOf(hours, day * dayHours))
-      shared.set(times, [...(shared.get(times) ?? []), name]);
+    const own = hours.slice(day * dayHours, (day + 1) * dayHours);
+    for (let from = 0, to = 0; from < dayHours; from = to) {
+      while (own[to] === own[from]) to += 1;
+      const speed = speeds[own[from]!];
+      if (speed) windows.push({ window: `${name} ${clock(from)}-${clock(to)}`, ...speed });
+    }
   });
-  return [...shared].map(([times, names]) => `${names.join(",")} ${times}`);
-}
-
-function runsOf(hours: Set<number>, start: number): string[] {
-  const runs: string[] = [];
-  const text = (hour: number) => `${String(hour).padStart(2, "0")}:00`;
-  for (let from = 0; from < dayHours; from += 1) {
-    let to = from;
-    while (to < dayHours && hours.has(start + to)) to += 1;
-    if (to > from) runs.push(`${text(from)}-${text(to)}`);
-    from = to;
-  }
-  return runs;
-}
-
-/** Returns the days of `mon-fri` or `sat`, from 0 for Monday. */
-function range(text: string): number[] {
-  const [first, last = first] = text.split("-").map((name) => days.indexOf(name.slice(0, 3).toLowerCase()));
-  const count = ((last! - first! + 7) % 7) + 1;
-  return Array.from({ length: count }, (_, step) => (first! + step) % 7);
+  return windows;
 }

@@ -46,7 +46,7 @@ async function attempt(sent: SentFile, signal: AbortSignal, onProgress: (bytes: 
   await new Promise<void>((resolve, reject) => {
     const upload = new Upload(file, {
       // Parts have no metadata, so the address names the project.
-      endpoint: `${location.origin}${base}/api/v1/tus?project=${encodeURIComponent(project)}`,
+      endpoint: `${location.origin}${base}/api/tus?project=${encodeURIComponent(project)}`,
       metadata: {
         filename: nameOf(path),
         path: parentOf(path),
