@@ -64,8 +64,8 @@ const REFUSED: [libc::c_long; 18] = [
     libc::SYS_setns,
 ];
 
-/// The folders of programs and their libraries.
-const PROGRAMS: [&str; 3] = ["/usr", "/lib", "/lib64"];
+/// The folders of programs, their libraries, and the lists of fonts, which a document may need.
+const PROGRAMS: [&str; 5] = ["/usr", "/lib", "/lib64", "/etc/fonts", "/var/cache/fontconfig"];
 /// The list of libraries, without which a program does not start.
 const LIBRARIES: &str = "/etc/ld.so.cache";
 /// LANDLOCK_ACCESS_FS_EXECUTE, READ_FILE and READ_DIR.
@@ -221,7 +221,6 @@ mod tests {
 
     /// Marks the process that gives its rights away.
     const CHILD: &str = "LARDER_CONFINED";
-    const NAME: &str = "confined::tests::a_confined_process_can_only_compute";
 
     #[expect(clippy::disallowed_methods, reason = "the environment marks the child process")]
     fn is_child() -> bool {
@@ -246,9 +245,31 @@ mod tests {
         if is_child() {
             exit(if begin().is_ok() { possible() } else { -1 });
         }
-        let program = std::env::current_exe().expect("the program has a path");
-        let mut child = Command::new(program);
-        let ended = child.args(["--exact", NAME, "--nocapture"]).env(CHILD, "1").output();
-        assert_eq!(ended.expect("the child ends").status.code(), Some(0));
+        assert_eq!(as_child("a_confined_process_can_only_compute"), Some(0));
+    }
+
+    #[test]
+    fn a_confined_program_reads_only_programs_for_a_while() {
+        if is_child() {
+            let most = |resource| rustix::process::getrlimit(resource).maximum;
+            let attempts = [
+                to_programs().is_ok(),
+                File::open("/usr/bin/env").is_ok(),
+                File::open("/etc/passwd").is_err(),
+                File::create("/tmp/larder-confined").is_err(),
+                UdpSocket::bind("127.0.0.1:0").is_err(),
+                Command::new("/usr/bin/env").spawn().is_err(),
+                [Resource::Data, Resource::Cpu].map(most) == [Some(256 << 20), Some(10)],
+            ];
+            exit(attempts.iter().position(|is_right| !is_right).map_or(0, |at| at as i32 + 1));
+        }
+        assert_eq!(as_child("a_confined_program_reads_only_programs_for_a_while"), Some(0));
+    }
+
+    /// Runs a test of this module in another process, and returns its exit code.
+    fn as_child(test: &str) -> Option<i32> {
+        let mut child = Command::new(std::env::current_exe().expect("the program has a path"));
+        child.args(["--exact", &format!("confined::tests::{test}"), "--nocapture"]).env(CHILD, "1");
+        child.output().expect("the child ends").status.code()
     }
 }

@@ -3,7 +3,7 @@
 //! Decoders of pictures are large, and their input comes from anyone who may add a file. So a process of its
 //! own runs them, which can reach neither files nor the network, and has little memory and time. `confined`
 //! takes these rights away, and `picture` decodes. `process` starts it, and `painter` is what it does.
-//! `still` asks ffmpeg for the first picture of a film.
+//! `program` asks installed programs for a picture of a film, of music or of a document.
 //!
 //! [`Thumbnails`] makes a thumbnail when someone asks for it, and stores it under the name of the content.
 //! All of them can be made again, so they are in no backup, and `shelf` drops those that were not used for
@@ -15,14 +15,15 @@ mod confined;
 mod painter;
 mod picture;
 mod process;
+mod program;
 mod shelf;
-mod still;
 
 pub use painter::painter;
 
 use bytes::Bytes;
 use larder_core::{Result, hex, stop};
 use parking_lot::{Condvar, Mutex};
+use program::Program;
 use shelf::Shelf;
 use std::fmt;
 use std::path::PathBuf;
@@ -130,16 +131,16 @@ impl Thumbnails {
         }
         let start = content.read(0)?;
         let is_picture = picture::is_known(&start) && content.size_bytes() <= CONTENT_MAX_BYTES;
-        if !is_picture && !still::is_known(&start) {
+        let program = Program::for_content(&start);
+        if !is_picture && program.is_none() {
             return Ok(None);
         }
         let made = {
             let _processor = self.processor()?;
-            if is_picture {
-                process::paint(edge, |input| process::send(content, input))?
-            } else {
-                let still = still::first(content)?;
-                still.map_or(Ok(None), |still| process::paint(edge, |input| process::write(&still, input)))?
+            match program.map(|program| program.picture(content)).transpose()? {
+                None => process::paint(edge, |input| process::send(content, input))?,
+                Some(Some(picture)) => process::paint(edge, |input| process::write(&picture, input))?,
+                Some(None) => None,
             }
         };
         // An empty one says that there is none, so that a damaged picture costs one attempt.

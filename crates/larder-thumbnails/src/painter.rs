@@ -1,7 +1,8 @@
 //! What the process does that decodes a picture.
 
 use crate::process::NAME;
-use crate::{Edge, confined, picture, still};
+use crate::program::Program;
+use crate::{Edge, confined, picture};
 use std::error::Error;
 use std::io::{Read, Write};
 use std::process::ExitCode;
@@ -14,9 +15,9 @@ pub fn painter() -> Option<ExitCode> {
         return None;
     }
     let task = arguments.next()?;
-    if task == still::FILM {
-        // It returns only if ffmpeg does not start.
-        drop(still::decode());
+    if let Some(program) = Program::for_task(&task) {
+        // It returns only if the program does not start.
+        drop(program.run());
         return Some(ExitCode::FAILURE);
     }
     let edge = task.to_str().and_then(|text| text.parse().ok());

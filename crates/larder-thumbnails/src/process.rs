@@ -10,6 +10,9 @@ use std::process::{Child, Command, Stdio};
 /// The first argument of the process (`argv[0]`), which marks it.
 pub(crate) const NAME: &str = "larder-thumbnail";
 
+/// The most that is read from a process, in bytes. A PNG of 1024 by 1024 pixels has up to 8 MiB.
+const OUTPUT_MAX_BYTES: u64 = 16 << 20;
+
 /// A process that ends with this value.
 pub(crate) struct Painter(pub(crate) Child);
 
@@ -73,7 +76,9 @@ pub(crate) fn write(bytes: &[u8], to: &mut dyn Write) -> Result<()> {
 pub(crate) fn output(mut painter: Painter) -> Result<Option<Vec<u8>>> {
     let failed = |e| Error::io("making a thumbnail", e);
     let mut made = Vec::new();
-    painter.0.stdout.take().expect("it was asked for").read_to_end(&mut made).map_err(failed)?;
+    let written = painter.0.stdout.take().expect("it was asked for");
+    // A process that writes more fails, because the pipe is closed.
+    written.take(OUTPUT_MAX_BYTES).read_to_end(&mut made).map_err(failed)?;
     let ended = painter.0.wait().map_err(failed)?;
     if !ended.success() {
         tracing::debug!(%ended, "no thumbnail of this content");

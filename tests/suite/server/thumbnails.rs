@@ -6,6 +6,10 @@ use crate::support::{lacking, process, skip};
 
 /// A white picture of one pixel. Source: GIF89a.
 const PICTURE: &[u8] = b"GIF89a\x01\0\x01\0\x80\0\0\xff\xff\xff\0\0\0,\0\0\0\0\x01\0\x01\0\0\x02\x02D\x01\0;";
+/// An empty page. Readers find its objects without a list of them. Source: ISO 32000-1 § 7.5.
+const DOCUMENT: &str = "%PDF-1.4\n1 0 obj <</Type/Catalog/Pages 2 0 R>> endobj\n\
+    2 0 obj <</Type/Pages/Kids[3 0 R]/Count 1>> endobj\n\
+    3 0 obj <</Type/Page/Parent 2 0 R/MediaBox[0 0 200 300]>> endobj\ntrailer <</Root 1 0 R>>\n%%EOF\n";
 /// Time limit of ffmpeg, in seconds.
 const LIMIT_S: u64 = 60;
 /// With it, a JPEG begins.
@@ -42,20 +46,36 @@ fn thumbnails_are_small_pictures_that_browsers_keep() {
 }
 
 #[test]
-fn films_show_their_first_picture() {
-    if let Some(why) = lacking(false, &["ffmpeg"]) {
+fn installed_programs_make_pictures_of_other_formats() {
+    if let Some(why) = lacking(false, &["ffmpeg", "heif-enc", "heif-thumbnailer", "pdftoppm"]) {
         return skip(&why);
     }
     let place = Place::new();
     let server = place.start();
     let mut client = server.client();
-    let film = place.path("film.mp4").display().to_string();
-    let source = ["-v", "error", "-f", "lavfi", "-i", "testsrc2=size=640x360:rate=5", "-t", "2"];
-    process::ok("ffmpeg", &[&source[..], &["-c:v", "mpeg4", &film]].concat(), LIMIT_S);
-    let content = std::fs::read(&film).expect("ffmpeg has written it");
-    client.ok("PUT", "/dav/home/film.mp4", &[], &content);
-    let made = client.ok("GET", "/dav/home/film.mp4?thumb=64", &[], b"");
-    assert_eq!((made.status, made.header("content-type")), (200, Some("image/jpeg")));
+    let path = |name: &str| place.path(name).display().to_string();
+    let picture = "-f lavfi -i testsrc2=size=320x180:rate=5:duration=1";
+    let cover = format!("-f lavfi -i sine=duration=1 -i {} -map 0 -map 1 -c:v copy", path("a.png"));
+    let cover = format!("{cover} -disposition:v attached_pic");
+    for (name, source) in [
+        ("a.png", format!("{picture} -frames:v 1")),
+        ("a.mp4", format!("{picture} -c:v mpeg4")),
+        ("a.avif", format!("{picture} -frames:v 1 -cpu-used 8")),
+        ("a.mp3", cover.clone()),
+        ("a.flac", cover),
+        ("bare.mp3", "-f lavfi -i sine=duration=1".to_owned()),
+    ] {
+        let line = format!("-v error {source} {}", path(name));
+        process::ok("ffmpeg", &line.split(' ').collect::<Vec<_>>(), LIMIT_S);
+    }
+    process::ok("heif-enc", &[&path("a.png"), "-o", &path("a.heic")], LIMIT_S);
+    std::fs::write(path("a.pdf"), DOCUMENT).expect("the file is written");
+    for name in ["a.mp4", "a.avif", "a.heic", "a.mp3", "a.flac", "a.pdf", "bare.mp3"] {
+        let content = std::fs::read(path(name)).expect("the file was written");
+        client.ok("PUT", &format!("/dav/home/{name}"), &[], &content);
+        let made = client.ok("GET", &format!("/dav/home/{name}?thumb=64"), &[], b"");
+        assert_eq!(made.body.starts_with(JPEG), name != "bare.mp3", "{name}");
+    }
 }
 
 #[test]

@@ -2,16 +2,18 @@
 
 use super::{ask, server};
 use crate::shared::share;
-use crate::support::Server;
+use crate::support::{Server, noise};
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Error, Extent, Head, KeepHeld, Manifest, Name, NodeContent, NodeId, NodeKind, Result,
+    ChunkId, Error, Extent, Head, KeepHeld, Manifest, Name, NodeContent, NodeId, NodeKind, Result, Role,
 };
+use larder_dav::{DavService, DavSettings};
 use larder_drive::ChunkSource;
 use larder_protocol::Cancel;
 use larder_store::catalog::{HeldContent, Holder, NewNode};
 use larder_store::faulty::Faults;
 use larder_store::{Durability, Op};
+use larder_thumbnails::{ThumbnailCipher, Thumbnails};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -85,6 +87,32 @@ fn files_say_which_devices_hold_them() {
     assert_eq!(place("/dav/home/d"), ["none", "none"]);
     let all = server.propfind("/dav/home/d", "1", "").text();
     assert!(!all.contains("<L:"), "only clients that ask for it need it: {all}");
+}
+
+/// Stores thumbnails as they are.
+struct Plain;
+
+impl ThumbnailCipher for Plain {
+    fn seal(&self, _: &str, plain: &[u8]) -> Result<Vec<u8>> {
+        Ok(plain.to_vec())
+    }
+
+    fn open(&self, _: &str, sealed: Vec<u8>) -> Result<Option<Vec<u8>>> {
+        Ok(Some(sealed))
+    }
+}
+
+#[test]
+fn only_a_large_thumbnail_makes_a_device_send_a_file() {
+    let server = server();
+    create_held(&server, &["desk"]);
+    let thumbnails = Some(Arc::new(Thumbnails::new("/nonexistent".into(), Box::new(Plain))));
+    let settings = DavSettings { thumbnails, ..DavSettings::home(0, 0, noise) };
+    let service = DavService::new(server.drive.clone(), settings);
+    let server = Server::answering(service, server.drive.clone(), Role::Owner);
+    let status = |edge| server.get(&format!("/dav/home/d/film?thumb={edge}")).status;
+    // The device refuses when it is asked.
+    assert_eq!([64, 256, 1024].map(status), [204, 204, 503]);
 }
 
 #[test]
