@@ -76,9 +76,9 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
     Ok(WireNode { damaged_xattrs, ..WireNode::new(node, &xattrs) })
 }
 
-/// Returns a path as people write it, without a slash at its start. Bytes that are not UTF-8 are replaced.
+/// Returns a path as people write it, without a slash at its start. Bytes that are not UTF-8 are marked.
 pub(crate) fn path_text(path: &DrivePath) -> String {
-    path.to_string().split_off(1)
+    path.to_text()
 }
 
 /// Returns the approximate size of a node's JSON, in bytes.

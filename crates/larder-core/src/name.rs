@@ -3,7 +3,7 @@
 //! A name is a byte string, as in POSIX; most names are UTF-8. Names are validated when they are parsed, so
 //! the rest of the code can rely on them.
 
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, name_text};
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -58,6 +58,11 @@ impl Name {
     /// Returns the name for display. Bytes that are not UTF-8 are replaced.
     pub fn to_string_lossy(&self) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(&self.0)
+    }
+
+    /// Returns the name as a text that loses no byte: see [`name_text`].
+    pub fn to_text(&self) -> std::borrow::Cow<'_, str> {
+        name_text::encoded(&self.0)
     }
 
     /// Returns the name with a label: `name (label).ext`. If that is too long, the part before the label is
@@ -166,6 +171,19 @@ impl DrivePath {
             return Err(Error::invalid(format!("path has more than {DEPTH_MAX} components")));
         }
         Ok(DrivePath(names))
+    }
+
+    /// Parses what [`DrivePath::to_text`] returns.
+    ///
+    /// # Errors
+    /// Same as [`DrivePath::parse`].
+    pub fn from_text(text: &str) -> Result<Self> {
+        Self::parse(name_text::decoded(text))
+    }
+
+    /// Returns the path as a text that loses no byte, without a slash at its start.
+    pub fn to_text(&self) -> String {
+        self.0.iter().map(Name::to_text).collect::<Vec<_>>().join("/")
     }
 
     /// Returns the names from the top down.

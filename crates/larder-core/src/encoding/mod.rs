@@ -1,4 +1,5 @@
-//! Bytes as text: in hexadecimal digits, and in URLs.
+//! Bytes as text: in hexadecimal digits, in names, and in URLs.
 
 pub mod hex;
+pub mod name_text;
 pub mod percent;

@@ -3,6 +3,7 @@
 
 use crate::xml_writer::escape;
 use http::header::HeaderValue;
+use larder_core::name_text;
 
 /// The style. The policies of the pages name its hash.
 const STYLE: &str = include_str!("page.css");
@@ -31,7 +32,7 @@ pub const PAGE_POLICY: HeaderValue = policy!("form-action 'self'");
 /// Returns a page up to its content, which ends with `</main></body></html>`. `class` is `narrow` for a page
 /// of text and forms, and empty for one with a list.
 pub fn page_start(title: &str, class: &str) -> String {
-    let title = escape(title);
+    let title = escape(&name_text::visible(title));
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\

@@ -10,7 +10,7 @@ use crate::xml_writer::escape;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Response};
-use larder_core::{ByteSize, Name, Node, Result, Timestamp, percent};
+use larder_core::{ByteSize, Name, Node, Result, Timestamp, name_text, percent};
 use larder_drive::{Drive, HeldStates, LocalState};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ pub(crate) fn answer(call: &DavCall, policy: HeaderValue, body: impl FnOnce() ->
 /// and beside it.
 pub(crate) fn head(title: &str, above: &str, below: &str, commands: &str) -> Vec<u8> {
     let start = page::page_start(title, "");
-    let title = escape(title);
+    let title = escape(&name_text::visible(title));
     format!(
         "{start}<div class=\"bar\"><div>{above}<h1>{title}</h1>{below}</div>{commands}</div>\n<table>\
          <thead><tr><th>Name</th><th>Size</th><th>Changed (UTC)</th></tr></thead><tbody>\n"
@@ -151,7 +151,7 @@ fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, about: [&str; 3]) {
     out.extend_from_slice(b"<a href=\"");
     out.extend_from_slice(href);
     let [place, size, changed] = about;
-    let name = escape(name);
+    let name = escape(&name_text::visible(name));
     let place =
         if place.is_empty() { String::new() } else { format!("<br><small>{}</small>", escape(place)) };
     let cells = format!("\">{name}</a>{place}</td><td>{size}</td><td>{changed}</td></tr>\n");

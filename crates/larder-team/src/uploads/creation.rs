@@ -13,9 +13,7 @@ use crate::records::{
     GuardRecord, Precondition, Prepared, RecordChanges, UnknownFields, Upload, UploadState, Versioned,
     random_digits,
 };
-use larder_core::{
-    DrivePath, Error, ErrorKind, FILE_MAX_BYTES, Name, ProjectNumber, Result, Timestamp, existing,
-};
+use larder_core::{DrivePath, Error, ErrorKind, FILE_MAX_BYTES, ProjectNumber, Result, Timestamp, existing};
 use larder_drive::Drive;
 use larder_store::catalog::RecordRange;
 
@@ -275,12 +273,11 @@ fn checked_path(path: &str) -> Result<String> {
         let what = format!("path: expected at most {PATH_MAX_BYTES} bytes");
         return Err(Error::new(ErrorKind::NameTooLong, what));
     }
-    let path = DrivePath::parse(path)?;
+    let path = DrivePath::from_text(path)?;
     if path.is_root() {
         return Err(Error::invalid("path: expected the name of a file"));
     }
-    let names: Vec<_> = path.names().iter().map(Name::to_string_lossy).collect();
-    Ok(names.join("/"))
+    Ok(path.to_text())
 }
 
 fn checked_hash(hash: &str) -> Result<String> {

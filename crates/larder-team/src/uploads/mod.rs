@@ -314,7 +314,7 @@ fn each_piece(records: &Records, upload: &[u8], mut visit: impl FnMut(Piece) -> 
 /// # Errors
 /// `NotFound` or `NotADirectory` if the folder does not exist; errors of the catalog.
 fn place(drive: &Drive, path: &str) -> Result<Location> {
-    let path = DrivePath::parse(path)?;
+    let path = DrivePath::from_text(path)?;
     let (folder, name) = path.split().ok_or_else(|| Error::invalid("expected the path of a file"))?;
     Ok((drive.resolve(&folder)?.id, name.clone()))
 }

@@ -237,7 +237,7 @@ fn own_destination(by: &Caller, session: &UploadSession) -> Result<Option<Upload
 /// Creates the folder of an upload, and returns the destination in it.
 fn new_folder(by: &Caller, session: &UploadSession) -> Result<UploadDestination> {
     let UploadSession { upload, drive, .. } = session;
-    let path = DrivePath::parse(&upload.path)?;
+    let path = DrivePath::from_text(&upload.path)?;
     if let Some((folder, _)) = path.split() {
         drive.make_folders(&owner(by, drive)?, &folder, FOLDER_MODE)?;
     }

@@ -99,7 +99,7 @@ fn stored_name(sent: &str) -> Name {
 }
 
 fn shown(name: &Name, added: Option<u32>) -> Response {
-    let name = escaped(&name.to_string_lossy());
+    let name = escaped(&larder_core::name_text::visible(&name.to_string_lossy()));
     let note = added.map(|added| format!("<p role=\"status\">Files that were added: {added}</p>\n"));
     let note = note.unwrap_or_default();
     let content = format!(

@@ -145,7 +145,7 @@ impl<'a> Change<'a> {
 
     /// Tries to make the change once. A concurrent change causes a `Conflict`.
     fn attempt(&self) -> Result<MadeChange> {
-        let path = DrivePath::parse(&self.delta.path)?;
+        let path = DrivePath::from_text(&self.delta.path)?;
         match self.delta.op {
             Operation::Add => {
                 let new = self.new_place(self.writer.entered, &path)?;
@@ -160,7 +160,7 @@ impl<'a> Change<'a> {
             Operation::Mkdir => self.make_folder(&path),
             Operation::Rename | Operation::Copy => {
                 let to = self.delta.to.as_ref().ok_or_else(|| Error::invalid("to: missing"))?;
-                let to = DrivePath::parse(to)?;
+                let to = DrivePath::from_text(to)?;
                 let entered = self.writer.entered;
                 let there = match &self.delta.to_project {
                     None => None,

@@ -9,7 +9,7 @@ use crate::rest::parameters::Parameter;
 use crate::rest::parameters::ParameterFormat::{Place, Text, Time, Word};
 use crate::rest::reply::{Outcome, Reply};
 use crate::values::entry::{FileDescriber, FileEntry};
-use larder_core::{DrivePath, Error, ErrorKind, Name, Result, Timestamp, stop};
+use larder_core::{DrivePath, Error, ErrorKind, Name, Result, Timestamp, name_text, stop};
 use larder_drive::{ListStart, SortBy, SortOrder};
 use larder_store::DirEntry;
 use larder_team::ProjectAction;
@@ -81,7 +81,7 @@ pub(crate) fn find(call: &ApiCall) -> Outcome {
     let find = |text: &String| -> Result<Option<FileEntry>> {
         stop::check()?;
         // Nothing can have an invalid path.
-        let Ok(path) = DrivePath::parse(text) else { return Ok(None) };
+        let Ok(path) = DrivePath::from_text(text) else { return Ok(None) };
         match entered.drive.resolve(&path) {
             Ok(node) => describer.entry(&path, &node).map(Some),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
@@ -109,7 +109,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         Some(_) => return Err(Failure::invalid("order", "expected asc or desc")),
     };
     let offset = query.number("offset")?;
-    let from = query.filled("from")?.map(Name::new).transpose();
+    let from = query.filled("from")?.map(|from| Name::new(name_text::decoded(&from))).transpose();
     let from = from.map_err(|error| Failure::invalid("from", error))?;
     if from.is_some() && by != SortBy::Name {
         return Err(Failure::invalid("from", "expected an order by name"));

@@ -88,7 +88,7 @@ impl<'a> DeletionDescriber<'a> {
         Ok(DeletedFile {
             id: self.sealer.seal(&self.context, &encoded(gone)),
             path: path_text(path),
-            name: gone.name.to_string_lossy().into_owned(),
+            name: gone.name.to_text().into_owned(),
             kind: FileType::of(node.kind),
             size: node.size_bytes(),
             items: self.drive.deleted_members(node)?,

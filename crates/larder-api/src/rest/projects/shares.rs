@@ -125,7 +125,7 @@ pub(crate) fn list_own(call: &ApiCall) -> Outcome {
 /// Makes a share link.
 pub(crate) fn add(call: &ApiCall) -> Outcome {
     let NewShare { path, kind, expires, password, downloads, files } = call.json()?;
-    let path = DrivePath::parse(&path).map_err(|error| Failure::invalid("path", error))?;
+    let path = DrivePath::from_text(&path).map_err(|error| Failure::invalid("path", error))?;
     let new = larder_team::NewShare {
         path,
         kind: kind.unwrap_or(ShareKind::Read),

@@ -113,7 +113,7 @@ fn shown(device: &Token, ruled: &RulesRecord, removed: &[Rule]) -> Result<Select
 impl SelectedFolder {
     fn parsed(self) -> Result<SyncFolder, Failure> {
         let Self { path, enabled: is_shown, include_subfolders } = self;
-        let path = DrivePath::parse(&path).map_err(|error| Failure::invalid("path", error))?;
+        let path = DrivePath::from_text(&path).map_err(|error| Failure::invalid("path", error))?;
         Ok(SyncFolder { path, is_shown, include_subfolders })
     }
 }
