@@ -8,6 +8,7 @@ mod files;
 mod followers;
 mod hostile;
 mod invites;
+mod locks;
 mod past;
 mod schedules;
 mod search;

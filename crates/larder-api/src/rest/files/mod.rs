@@ -5,6 +5,7 @@
 //! - `update` carries out batches of changes: `delta` is one as clients send it, and `change` makes it.
 //! - `folder` lists a folder in any order.
 //! - `trash`, `selected`, `versions` and `past` are about the history.
+//! - `locks` are those of editors in a page.
 //! - `events` returns what happened, and follows it.
 //! - `search` finds files of a project by a part of their name, and `found` those of all projects.
 
@@ -14,6 +15,7 @@ mod delta;
 pub(super) mod events;
 pub(super) mod folder;
 pub(super) mod found;
+pub(super) mod locks;
 pub(crate) mod past;
 pub(super) mod search;
 pub(super) mod selected;
@@ -107,7 +109,7 @@ fn path_in_url(text: &str) -> Result<DrivePath, Failure> {
 /// # Errors
 /// 400 as for [`path_in_url`].
 pub(super) fn path_in_text(field: &str, text: &str) -> Result<DrivePath, Failure> {
-    DrivePath::parse(text).map_err(|error| Failure::invalid(field, error))
+    DrivePath::from_text(text).map_err(|error| Failure::invalid(field, error))
 }
 
 fn invalid_path(why: impl std::fmt::Display) -> Failure {

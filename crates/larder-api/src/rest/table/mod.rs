@@ -3,6 +3,7 @@
 //! deleted files, and `sync` that about uploads and devices.
 
 mod history;
+mod locks;
 mod sync;
 
 use crate::news;
@@ -262,6 +263,8 @@ const OTHERS: &[Endpoint] = &[
         .about("Marks a file or folder with a star, which only the caller sees."),
     Endpoint::new("DELETE", "/api/projects/{project}/stars/{id}", WRITE, found::unstar)
         .about("Removes a star."),
+    locks::TAKE,
+    locks::END,
     history::LIST_DELETED,
     history::RESTORE_MANY,
     history::DELETE_AGAIN,

@@ -37,7 +37,7 @@ const READ_FILES: Row = [401, 0, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
 const WRITE_FILES: Row = [401, 403, 0, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 
 /// The endpoints. Members leave in the last row.
-const EXPECTED: [(&str, Row); 109] = [
+const EXPECTED: [(&str, Row); 111] = [
     ("GET /api/openapi.json", OPEN),
     ("GET /api/docs", OPEN),
     ("GET /api/server", OPEN),
@@ -101,6 +101,8 @@ const EXPECTED: [(&str, Row); 109] = [
     ("GET /api/stars", READ),
     ("PUT /api/projects/{project}/stars/{id}", WRITE_FILES),
     ("DELETE /api/projects/{project}/stars/{id}", WRITE_FILES),
+    ("PUT /api/projects/{project}/locks/{path}", WRITE_FILES),
+    ("DELETE /api/projects/{project}/locks/{path}", WRITE_FILES),
     ("GET /api/projects/{project}/trash", READ_FILES),
     ("POST /api/projects/{project}/trash/restore", WRITE_FILES),
     ("DELETE /api/projects/{project}/trash/restore", WRITE_FILES),

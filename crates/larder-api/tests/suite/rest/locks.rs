@@ -1,0 +1,52 @@
+//! The short locks of editors in a page.
+
+use super::{caller, ok, send};
+use crate::callers::People;
+use crate::support::World;
+use larder_core::NodeId;
+use larder_drive::{Actor, Door};
+use serde_json::{Value, json};
+
+const MINUTE_NS: i64 = 60 * 1_000_000_000;
+
+#[test]
+fn a_lock_binds_others_until_it_is_not_renewed() {
+    let world = World::new();
+    let People { project, editor, owner, .. } = People::new(&world);
+    let change = |by, op: &str| {
+        let body = json!({ "deltas": [{ "op": op, "path": "a b", "content": "" }] });
+        ok(&world, by, &format!("POST /api/projects/{project}/changes"), body)["results"][0]["status"].clone()
+    };
+    let lock = |by, method: &str, path: &str| {
+        send(&world, Ok(by), &format!("{method} /api/projects/{project}/locks/{path}"), &[], &Value::Null)
+    };
+    assert_eq!(change(&owner, "add"), 201);
+    assert_eq!(lock(&editor, "PUT", "a%20b").json()["locked_by"], editor.user);
+    assert_eq!(lock(&owner, "DELETE", "a%20b").status, 204);
+    lock(&owner, "PUT", "a%20b").is_problem(423, "locked");
+    assert_eq!([&owner, &editor].map(|by| change(by, "update")), [423, 200]);
+
+    world.clock.advance(MINUTE_NS * 3 / 2);
+    assert_eq!(lock(&editor, "PUT", "a%20b").status, 200);
+    world.clock.advance(MINUTE_NS * 3 / 2);
+    assert_eq!(change(&owner, "update"), 423, "it was renewed");
+    world.clock.advance(MINUTE_NS);
+    assert_eq!(lock(&owner, "PUT", "a%20b").status, 200);
+    assert_eq!(lock(&owner, "DELETE", "a%20b").status, 204);
+    assert_eq!(change(&editor, "update"), 200);
+    assert_eq!(["none", ""].map(|path| lock(&editor, "PUT", path).status), [404, 400]);
+}
+
+#[test]
+fn a_page_leaves_the_lock_of_a_desktop_client_as_it_is() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let file = world.put(NodeId::ROOT, "plan", b"1").id;
+    let drive = world.team.home();
+    let desktop = Actor::new(Door::Api, 0, 0, "ann");
+    drive.locks().acquire_for_user(drive, &desktop, file, 3600).expect("the file is free");
+    ok(&world, &ann, "PUT /api/projects/home/locks/plan", Value::Null);
+    ok(&world, &ann, "DELETE /api/projects/home/locks/plan", Value::Null);
+    world.clock.advance(10 * MINUTE_NS);
+    assert_eq!(ok(&world, &ann, "GET /api/projects/home/files/plan", Value::Null)["locked_by"], "ann");
+}
