@@ -37,7 +37,7 @@ pub fn of(drive: &Drive, device: &str) -> Result<RulesRecord> {
 ///
 /// # Errors
 /// Errors of the catalog.
-pub(crate) fn filtered(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>> {
+pub fn filtered(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>> {
     let Some(device) = caller.token() else { return Ok(drive.clone()) };
     let ruled = of(drive, &device.id)?;
     if ruled.version == 0 {

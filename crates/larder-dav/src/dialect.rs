@@ -67,6 +67,11 @@ pub fn node_of(file_id: u64, first_id: u64) -> NodeId {
     NodeId(file_id.wrapping_sub(first_id) & FILE_ID_MAX)
 }
 
+/// Returns the id by which they know a node of that project.
+pub fn file_id_of(node: NodeId, first_id: u64) -> u64 {
+    first_id.wrapping_add(node.0) & FILE_ID_MAX
+}
+
 impl DavService {
     /// Returns the same service for clients of Nextcloud, below another prefix.
     pub fn for_nextcloud(&self, prefix: String, fingerprint: &str) -> Self {
@@ -166,7 +171,7 @@ impl Service {
 
     /// Returns the number of a node of this project, which no node of another project has.
     pub(crate) fn file_id(&self, node: NodeId) -> u64 {
-        self.first_id().wrapping_add(node.0) & FILE_ID_MAX
+        file_id_of(node, self.first_id())
     }
 
     /// Returns the node of this project that has this number.

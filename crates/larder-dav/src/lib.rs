@@ -54,7 +54,7 @@ pub use archive::{RequestedArchive, Sums};
 pub use body::Body;
 pub use browser::guard;
 pub use browser::page::{PAGE_POLICY, page_start};
-pub use dialect::{Dialect, HistoryPlace, node_of};
+pub use dialect::{Dialect, HistoryPlace, file_id_of, node_of};
 pub use failure::{Reason, refused};
 pub use history::earlier::EarlierState;
 pub use methods::put::JoinedContent;
@@ -299,7 +299,7 @@ async fn admit(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Fai
     let length = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
     let bytes = match call.method().as_str() {
         "PUT" | "PATCH" => length.min(INTAKE_BYTES),
-        "PROPFIND" | "PROPPATCH" | "MKCOL" | "LOCK" | "REPORT" => {
+        "PROPFIND" | "PROPPATCH" | "MKCOL" | "LOCK" | "REPORT" | "SEARCH" => {
             XML_COST * length.min(call.service.settings.limits.xml_bytes)
         }
         _ => 0,
@@ -335,6 +335,9 @@ async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, 
         "PROPFIND" => Box::pin(propfind::propfind(call, body)).await,
         "PROPPATCH" => Box::pin(proppatch::proppatch(call, body)).await,
         "REPORT" if call.service.is_nextcloud() => Box::pin(report::report(&call, body)).await,
+        "SEARCH" if call.service.is_nextcloud() && call.place == ParsedUrl::Top => {
+            Box::pin(report::search(&call, body)).await
+        }
         "COPY" | "MOVE" => Box::pin(copy_move::copy_move(call)).await,
         "MKCOL" => Box::pin(mkcol::mkcol(call, body)).await,
         "DELETE" => Box::pin(delete::delete(call)).await,

@@ -206,7 +206,7 @@ fn user_of(caller: &Caller, role: Role) -> User {
 
 /// Returns the number that is added to the ids of a project's nodes to get ids that are unique on this
 /// server. It does not reveal how many projects there are.
-fn first_id(project: &ProjectHandle) -> u64 {
+pub fn first_id(project: &ProjectHandle) -> u64 {
     if project.number == ProjectNumber::HOME {
         return 0;
     }

@@ -2,6 +2,7 @@
 //! are installed, and requests of others.
 
 mod history;
+mod phones;
 mod restored;
 
 use crate::support::http::{Answer, Client, JSON};

@@ -326,7 +326,7 @@ impl ContentPlaces {
 
 /// Returns the letters of the user's permissions: read (G), delete (D), rename (N), move (V), write (W), and
 /// create files (C) and folders (K).
-fn permissions(node: &Node, may_write: bool) -> &'static str {
+pub(crate) fn permissions(node: &Node, may_write: bool) -> &'static str {
     // Only the root of a project is a folder without a name.
     match (may_write, node.is_folder(), node.name.is_some()) {
         (false, _, _) => "G",

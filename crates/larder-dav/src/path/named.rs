@@ -34,7 +34,7 @@ impl<'a> NamedProjects<'a> {
     /// Reads the URL of a request below `prefix`, and its Destination.
     pub(crate) fn of<B>(request: &'a Request<B>, prefix: &str) -> Self {
         let method = request.method().as_str();
-        let is_change = !matches!(method, "GET" | "HEAD" | "OPTIONS" | "PROPFIND" | "REPORT");
+        let is_change = !matches!(method, "GET" | "HEAD" | "OPTIONS" | "PROPFIND" | "REPORT" | "SEARCH");
         let place = match place(request.uri(), prefix) {
             NamedPlace::List if is_change || method == "OPTIONS" => NamedPlace::Nothing,
             place => place,

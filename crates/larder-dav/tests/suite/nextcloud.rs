@@ -80,7 +80,7 @@ fn each_entry_has_what_clients_need_to_synchronise() {
         }
     }
     let text = world.list("/home").text();
-    assert!(text.contains("<oc:permissions>GDNVCK<") && text.contains("<oc:permissions>GDNVW<"), "{text}");
+    assert!(text.contains("<oc:permissions>RGDNVCK<") && text.contains("<oc:permissions>RGDNVW<"), "{text}");
 }
 
 #[test]
@@ -327,14 +327,14 @@ fn others_see_a_lock_without_downloading_the_file() {
     let other = world.server.actor();
     let file = world.server.node("a/f").id;
     let free = tags();
-    assert_eq!(permissions(), "GDNVW");
+    assert_eq!(permissions(), "RGDNVW");
     let lock = drive.locks().acquire_for_user(drive, &other, file, 60).expect("nothing else is locked");
     let locked = check(&free);
     assert_eq!(permissions(), "G");
     drive.locks().release(drive, &other, &lock.token).expect("the lock is held");
     check(&locked);
-    assert_eq!(permissions(), "GDNVW");
+    assert_eq!(permissions(), "RGDNVW");
     // The own lock takes nothing away.
     world.send("LOCK", "/home/a/f", &[("X-User-Lock", "1")], "");
-    assert_eq!(permissions(), "GDNVW");
+    assert_eq!(permissions(), "RGDNVW");
 }

@@ -2,8 +2,8 @@
 //! APIs overview".
 
 use axum::response::{IntoResponse, Response};
-use http::{StatusCode, Uri, header};
-use larder_core::Error;
+use http::{HeaderMap, StatusCode, Uri, header};
+use larder_core::{Error, ErrorKind};
 use larder_dav::XmlWriter;
 use serde_json::Value;
 
@@ -24,8 +24,31 @@ pub fn unavailable(path: &str, error: &Error) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "5")], "the server is busy\n").into_response()
 }
 
+/// Returns the address of a request, with the format that its headers ask for.
+pub fn with_format(uri: &Uri, headers: &HeaderMap) -> Uri {
+    let is_json =
+        headers.get(header::ACCEPT).is_some_and(|value| value.as_bytes().starts_with(b"application/json"));
+    let asking = || format!("{}?format=json&{}", uri.path(), uri.query().unwrap_or_default()).parse().ok();
+    is_json.then(asking).flatten().unwrap_or_else(|| uri.clone())
+}
+
 /// Returns an answer with `data`, in the form that the address asks for.
 pub fn answer(uri: &Uri, status: StatusCode, data: Value) -> Response {
+    with_message(uri, status, status.canonical_reason().unwrap_or_default(), data)
+}
+
+/// Returns the answer to a call that failed. Clients show its message.
+pub fn failure(uri: &Uri, error: &Error) -> Response {
+    let status = match error.kind() {
+        ErrorKind::Denied => StatusCode::FORBIDDEN,
+        ErrorKind::NotFound | ErrorKind::NotADirectory => StatusCode::NOT_FOUND,
+        ErrorKind::Invalid | ErrorKind::NameTooLong => StatusCode::BAD_REQUEST,
+        _ => return unavailable(uri.path(), error),
+    };
+    with_message(uri, status, error.what(), Value::Array(Vec::new()))
+}
+
+fn with_message(uri: &Uri, status: StatusCode, message: &str, data: Value) -> Response {
     let is_second = uri.path().starts_with(SECOND_VERSION);
     let code = match status {
         StatusCode::OK if is_second => 200,
@@ -35,7 +58,6 @@ pub fn answer(uri: &Uri, status: StatusCode, data: Value) -> Response {
         other => other.as_u16(),
     };
     let word = if status == StatusCode::OK { "ok" } else { "failure" };
-    let message = status.canonical_reason().unwrap_or_default();
     let meta = serde_json::json!({ "status": word, "statuscode": code, "message": message });
     let body = serde_json::json!({ "ocs": { "meta": meta, "data": data } });
     if uri.query().unwrap_or_default().split('&').any(|pair| pair == "format=json") {

@@ -6,12 +6,16 @@
 //! - `uploads` receives large files in pieces, and `tus` by the protocol of that name.
 //! - `pages` describes the server and its users, and `log_in` gives an app password to a client whose user
 //!   has agreed in a browser. `envelope` is the form of their answers.
+//! - `shares` are their calls about links, and `search` finds names. `fields` reads the values of both.
 
 pub mod address;
 pub mod envelope;
+pub mod fields;
 pub mod log_in;
 pub mod pages;
 pub mod previews;
+pub mod search;
+pub mod shares;
 pub mod tus;
 pub mod uploads;
 

@@ -4,8 +4,10 @@
 //! Sources: Nextcloud, "OCS APIs overview" and "Capabilities"; observed requests of nextcloudcmd 3.7.
 
 use super::NextcloudPages;
-use super::envelope::{self, answer, unavailable};
-use super::log_in;
+use super::envelope::{self, answer};
+use super::fields::Fields;
+use super::shares::{self, ShareCall};
+use super::{log_in, search};
 use crate::http::auth::refusal::refused;
 use crate::http::auth::sender;
 use crate::http::proxy::Client;
@@ -16,14 +18,16 @@ use axum::routing::{any, get, post};
 use axum::{Extension, Router};
 use http::{Method, StatusCode, header};
 use larder_api::Api;
-use larder_core::{Error, ErrorKind, percent};
-use larder_team::{Account, Caller, NewToken, Team, TokenKind};
+use larder_core::{Error, percent};
+use larder_team::{Account, Caller, NewToken, Scopes, Team, TokenKind};
 use serde_json::{Value, json};
 
 /// The version of Nextcloud whose interface clients may expect.
 const VERSION: [u32; 3] = [30, 0, 0];
 /// The name of the server, which clients show.
 const PRODUCT: &str = "Larder";
+/// The memory that the hash of a password takes, in bytes.
+const HASH_BYTES: usize = 19 << 20;
 
 /// Returns the routes of the pages.
 pub fn router(pages: NextcloudPages) -> Router {
@@ -59,10 +63,17 @@ async fn call(
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let (head, _) = request.into_parts();
+    let server = pages.guard.url(&request, client);
+    let (mut head, body) = request.into_parts();
+    head.uri = envelope::with_format(&head.uri, &head.headers);
     let name = head.uri.path().splitn(4, '/').nth(3).unwrap_or_default().trim_end_matches('/');
     if head.method == Method::GET && name == "cloud/capabilities" {
-        return answer(&head.uri, StatusCode::OK, capabilities());
+        let has_credentials = head.headers.contains_key(header::AUTHORIZATION);
+        let may_share = has_credentials
+            && sender::caller(&pages.auth, &head.headers, client.address)
+                .await
+                .is_ok_and(|caller| caller.scopes == Scopes::Admin);
+        return answer(&head.uri, StatusCode::OK, capabilities(may_share));
     }
     let caller = match sender::caller(&pages.auth, &head.headers, client.address).await {
         Ok(caller) => Caller { client: Some(described(client.address, &head.headers)), ..caller },
@@ -80,20 +91,49 @@ async fn call(
             secret.map(|secret| json!({ "apppassword": secret }))
         }
         ("DELETE", "core/apppassword") => log_out(&pages.api, &caller).await,
+        ("GET", search::PROVIDERS) => Ok(search::providers()),
+        ("GET", search::OF_FILES) => match Fields::of(&head.uri, body).await {
+            Ok(fields) => {
+                pages.api.run(&caller, move |team, by| search::files(team, by, &fields, &server)).await
+            }
+            Err(error) => Err(error),
+        },
+        (method, name) if name.starts_with(shares::CALL) && head.headers.contains_key("ocs-apirequest") => {
+            let number = name[shares::CALL.len()..].trim_start_matches('/').to_owned();
+            match Fields::of(&head.uri, body).await {
+                Ok(fields) => {
+                    share(
+                        &pages.api,
+                        &caller,
+                        ShareCall { method: method.to_owned(), number, fields, server },
+                    )
+                    .await
+                }
+                Err(error) => Err(error),
+            }
+        }
         _ => return answer(&head.uri, StatusCode::NOT_FOUND, json!([])),
     };
     match answered {
         Ok(data) => answer(&head.uri, StatusCode::OK, data),
-        Err(error) if error.kind() == ErrorKind::Denied => {
-            answer(&head.uri, StatusCode::FORBIDDEN, json!([]))
-        }
-        Err(error) => unavailable(head.uri.path(), &error),
+        Err(error) => envelope::failure(&head.uri, &error),
     }
+}
+
+/// Carries out a call about share links.
+async fn share(api: &Api, caller: &Caller, call: ShareCall) -> larder_core::Result<Value> {
+    // It may hash a password.
+    let room = api.room(caller, HASH_BYTES).await?;
+    api.run(caller, move |team, by| {
+        let _room = room;
+        call.run(team, by)
+    })
+    .await
 }
 
 /// Returns the supported features. tus works, but is not among them, because desktop clients of ownCloud 2.11
 /// cannot resume uploads with it. Source: owncloud/client, `propagateuploadtus.cpp`.
-fn capabilities() -> Value {
+fn capabilities(may_share: bool) -> Value {
     let [major, minor, micro] = VERSION;
     let version = json!({
         "major": major,
@@ -115,7 +155,18 @@ fn capabilities() -> Value {
                 "locking": "1.0",
             },
             "checksums": { "preferredUploadType": "SHA1", "supportedTypes": ["SHA1", "MD5"] },
-            "files_sharing": { "api_enabled": false },
+            "files_sharing": {
+                "api_enabled": may_share,
+                "resharing": may_share,
+                "public": {
+                    "enabled": may_share,
+                    "multiple": true,
+                    "upload": true,
+                    "supports_upload_only": true,
+                    "password": { "enforced": false },
+                    "expire_date": { "enabled": false },
+                },
+            },
             // Otherwise, one of two versions would stay on a single machine.
             "uploadConflictFiles": true,
         },

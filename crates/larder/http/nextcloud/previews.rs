@@ -13,10 +13,13 @@ const CORE: [&str; 2] = ["/core/preview", "/core/preview.png"];
 const FILES: &str = "/apps/files/api/v1/thumbnail/";
 
 /// Returns where a request leads, or `None` if it is not one of such a client. One for a preview gets the
-/// address of its file.
+/// address of its file, and a SEARCH that of all projects: its body says where to look.
 pub fn place<B>(request: &mut Request<B>) -> Option<AddressTarget> {
     if let Some(file) = file_address(request.uri()) {
         *request.uri_mut() = file;
+    } else if request.method() == "SEARCH" && request.uri().path().trim_end_matches('/') == "/remote.php/dav"
+    {
+        *request.uri_mut() = Uri::from_static("/remote.php/webdav/");
     }
     address::place(request.uri().path())
 }

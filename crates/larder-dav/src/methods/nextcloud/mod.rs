@@ -10,7 +10,7 @@ use crate::browser;
 use crate::call::DavCall;
 use crate::dialect::instance_id;
 use crate::methods::get::media_type;
-use crate::methods::props::LiveProp;
+use crate::methods::props::{LiveProp, permissions};
 use crate::methods::put::{self, JoinedContent};
 use crate::request_line::RequestLine;
 use crate::{DavService, Service, User};
@@ -68,6 +68,8 @@ pub(crate) fn text(service: &Service, live: LiveProp, listed: &ListedResource<'_
         LiveProp::QuotaAvailable if shows_projects(service, list) => "-3".to_owned(),
         LiveProp::QuotaUsed if shows_projects(service, list) => "0".to_owned(),
         LiveProp::Etag if node.is_folder() => service.folder_tag(node.id, may_write)?,
+        // Clients offer links only with the letter R.
+        LiveProp::Permissions if may_write && list.is_none() => format!("R{}", permissions(node, may_write)),
         LiveProp::FileId => file_id().to_string(),
         LiveProp::InstanceId => instance_id(file_id()),
         LiveProp::HasPreview => (node.is_file() && node.name.as_ref().is_some_and(is_picture)).to_string(),
@@ -86,7 +88,8 @@ pub(crate) fn text(service: &Service, live: LiveProp, listed: &ListedResource<'_
 /// Returns true if a file with this name probably has a preview.
 fn is_picture(name: &Name) -> bool {
     let media = media_type(&name.to_string_lossy());
-    ["image/jpeg", "image/png", "image/webp", "image/gif"].contains(&media)
+    let pictures = ["image/jpeg", "image/png", "image/webp", "image/gif", "image/avif", "image/heic"];
+    pictures.contains(&media) || media.starts_with("video/") || media == "application/pdf"
 }
 
 /// Returns true for the list of several projects.

@@ -1,7 +1,13 @@
 //! REPORT: lists what the user has marked as a favourite, in all projects or below a folder. Only clients of
-//! Nextcloud send it. They read and set a mark as the property `favorite`.
+//! Nextcloud send it. They read and set a mark as the property `favorite`. `search` answers their SEARCH,
+//! whose `condition` can ask for more.
 //!
 //! Sources: RFC 3253 § 3.6; Nextcloud, "Basic APIs" of WebDAV; nextcloud/NextcloudKit, `NKDataFileXML.swift`.
+
+mod condition;
+mod search;
+
+pub(crate) use search::search;
 
 use crate::body::Body;
 use crate::call::DavCall;
