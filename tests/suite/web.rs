@@ -41,6 +41,21 @@ fn pictures_are_seen_in_a_browser() {
 }
 
 #[test]
+fn texts_are_edited_in_a_browser() {
+    check("texts");
+}
+
+#[test]
+fn documents_are_read_in_a_browser() {
+    check("documents");
+}
+
+#[test]
+fn hostile_files_do_no_harm_in_a_browser() {
+    check("hostile");
+}
+
+#[test]
 fn people_share_files_in_a_browser() {
     check("sharing");
 }

@@ -13,6 +13,9 @@ pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
     trusted-types default";
 
+/// The policy of the worker that reads PDF files. It decodes scans with WebAssembly, and can reach nothing.
+const PDF_POLICY: &str = "default-src 'none'; script-src 'wasm-unsafe-eval'";
+
 /// The built files by their paths.
 static FILES: &[(&str, &[u8])] = &include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
@@ -25,6 +28,8 @@ pub struct Asset {
     pub media: &'static str,
     /// True if its name changes with its content, so that browsers can keep it.
     pub is_immutable: bool,
+    /// The content security policy, for a worker: that of its page does not apply to it.
+    pub policy: Option<&'static str>,
 }
 
 /// Returns the file of the app with this path, such as `assets/index-1a2b.js`.
@@ -32,14 +37,17 @@ pub fn asset(path: &str) -> Option<Asset> {
     let (_, bytes) = FILES.iter().find(|(own, _)| *own == path)?;
     let media = match path.rsplit('.').next()? {
         "css" => "text/css; charset=utf-8",
-        "js" => "text/javascript; charset=utf-8",
+        "js" | "mjs" => "text/javascript; charset=utf-8",
+        "pfb" => "application/x-font-type1",
         "png" => "image/png",
         "svg" => "image/svg+xml",
+        "wasm" => "application/wasm",
         "webmanifest" => "application/manifest+json",
         "woff2" => "font/woff2",
         _ => return None,
     };
-    Some(Asset { bytes, media, is_immutable: path.starts_with("assets/") })
+    let policy = path.starts_with("assets/pdf.worker").then_some(PDF_POLICY);
+    Some(Asset { bytes, media, is_immutable: path.starts_with("assets/"), policy })
 }
 
 /// Returns the page of the app. `base` is the path below which the server runs, without a slash at its end.

@@ -6,8 +6,8 @@ import type { Plugin, Rolldown } from "vite";
 /** The most that is loaded before the first rows, and by all pages together, in bytes after Brotli. */
 const firstMax = 45_000;
 const allMax = 150_000;
-/** Large parts that few pages load. */
-const exempt = /pdf|highlight/;
+/** Large libraries that only an open document loads. That for Markdown alone would take a tenth of all. */
+const exempt = /pdf|highlight|markdown/;
 
 export function budget(): Plugin {
   return {

@@ -19,6 +19,8 @@ export default defineConfig({
     modulePreload: { polyfill: false },
     assetsInlineLimit: 0,
     reportCompressedSize: false,
+    // `budget` has the limits.
+    chunkSizeWarningLimit: Infinity,
   },
   server: { proxy: { "/api": proxy, "/dav": proxy, "/s/": proxy } },
 });

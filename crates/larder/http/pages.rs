@@ -116,12 +116,13 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
         (header::CACHE_CONTROL, kept),
         (header::VARY, "accept-encoding"),
     ];
+    let policy = asset.policy.map(|policy| [(header::CONTENT_SECURITY_POLICY, policy)]);
     // Fonts are compressed already.
     let accepted = headers.get_all(header::ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes);
     let coding = Coding::accepted(accepted).filter(|_| !asset.media.starts_with("font/"));
     match coding.map(|coding| (coding.name(), coding.compressed(asset.bytes))) {
-        Some((name, Ok(bytes))) => (about, [(header::CONTENT_ENCODING, name)], bytes).into_response(),
-        _ => (about, asset.bytes).into_response(),
+        Some((name, Ok(bytes))) => (about, policy, [(header::CONTENT_ENCODING, name)], bytes).into_response(),
+        _ => (about, policy, asset.bytes).into_response(),
     }
 }
 

@@ -5,6 +5,7 @@ import type { Component } from "solid-js";
 import { Dynamic } from "solid-js/web";
 import { address, go, toFolder } from "./address";
 import type { Problem } from "./api/call";
+import { saveDrafts } from "./documents/left";
 import { FilesPage } from "./files/files-page";
 import { Frame } from "./frame/frame";
 import { loadProjects, projects } from "./frame/projects";
@@ -64,6 +65,7 @@ export function App() {
 function Page() {
   onMount(() => attempt(async () => (await loadProjects(), greet())));
   onMount(() => attempt(async () => void (await Promise.all([loadLinks(), loadStars()]))));
+  onMount(() => attempt(saveDrafts));
   createEffect(() => {
     const first = projects()[0];
     if (!isKnown() && first) go(toFolder(first.name, ""), { replace: true });

@@ -91,7 +91,8 @@ test("names are shown as they are, and never run", async () => {
   const page = await openFolder("Odd", []);
   for (const name of odd)
     await server.send("PUT", `/dav/home/Odd/${encodeURIComponent(name)}`, { body: "x" });
-  for (const name of odd) await row(page, name).waitFor();
+  // That character would turn the end of the name around.
+  for (const name of odd) await row(page, name.replace("\u202E", "\uFFFD")).waitFor();
   assertNoFaults(page);
 });
 

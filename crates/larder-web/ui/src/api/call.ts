@@ -54,10 +54,10 @@ export async function call<Answer>(method: string, path: string, request: Reques
   return (text ? JSON.parse(text) : undefined) as Answer;
 }
 
-/** Returns the content of a text file, like `call`. */
-export async function textOf(project: string, path: string, query?: Request["query"]): Promise<string> {
+/** Returns the content of a file, like `call`. */
+export async function bytesOf(project: string, path: string, query?: Request["query"]): Promise<Uint8Array> {
   const address = ofProject(project, "files", ...path.split("/"));
-  return (await send("GET", address, { query, accept: "*/*" })).text();
+  return new Uint8Array(await (await send("GET", address, { query, accept: "*/*" })).arrayBuffer());
 }
 
 async function send(method: string, path: string, request: Request): Promise<Response> {
@@ -93,13 +93,17 @@ async function send(method: string, path: string, request: Request): Promise<Res
 
 /** Returns the path of an endpoint of a project. */
 export function ofProject(project: string, ...steps: string[]): string {
-  return "/api/projects/" + [project, ...steps].map(encodeURIComponent).join("/");
+  return "/api/projects/" + [project, ...steps].map(encoded).join("/");
 }
 
 /** Returns the address of the content of a file. */
 export function contentAddress(project: string, path: string, query: Request["query"] = {}): string {
-  const steps = path.split("/").map(encodeURIComponent).join("/");
-  return `${base}/api/projects/${encodeURIComponent(project)}/files/${steps}${queryText(query)}`;
+  return base + ofProject(project, "files", ...path.split("/")) + queryText(query);
+}
+
+/** Encodes a name. In one that is not UTF-8, the API marks bytes; an address has the bytes themselves. */
+function encoded(name: string): string {
+  return encodeURIComponent(name).replace(/%EF%BF%BD(?=[89A-F][\dA-F])/g, "%");
 }
 
 function queryText(query: Request["query"] = {}): string {

@@ -2,7 +2,7 @@
 
 import { For, Show, createSignal } from "solid-js";
 import { iconOf } from "../files/kinds";
-import { parentOf } from "../files/paths";
+import { parentOf, visible } from "../files/paths";
 import { placeText } from "../files/places";
 import { moment, number, size } from "../format";
 import { projectCalled } from "../frame/projects";
@@ -132,7 +132,7 @@ function DeletedRow(props: { item: Deletion; onPurged: () => void }) {
     <li>
       <Icon {...iconOf(kind())} />
       <span class="grow clip">
-        {props.item.name} <small class="dim">{texts().from(folderOf(props.item))}</small>
+        {visible(props.item.name)} <small class="dim">{texts().from(folderOf(props.item))}</small>
       </span>
       <small class="dim desk">{extent()}</small>
       <Show when={may("owner")(props.item)}>
@@ -181,7 +181,7 @@ function title(group: Group): string {
 
 /** Returns the last folder that an entry was in. */
 function folderOf(item: Deletion): string {
-  return parentOf(item.path).split("/").at(-1) || (projectCalled(item.project)?.name ?? "");
+  return visible(parentOf(item.path)).split("/").at(-1) || (projectCalled(item.project)?.name ?? "");
 }
 
 /** Returns the folder that had all of them, or the names of the projects. */

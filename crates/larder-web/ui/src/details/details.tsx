@@ -3,6 +3,7 @@
 import { For, Show, createMemo } from "solid-js";
 import type { Entry } from "../api/types";
 import type { FolderAddress } from "../files/folder";
+import { visible } from "../files/paths";
 import { hasThumbnail, Thumbnail } from "../files/thumbnail";
 import { exactly, moment, size, when } from "../format";
 import { Icon, type IconName } from "../parts/icon";
@@ -44,7 +45,7 @@ export function Details(props: DetailsProps) {
   return (
     <aside class="details" aria-label={texts().details}>
       <div class="row">
-        <h2 class="grow clip">{props.entry.name}</h2>
+        <h2 class="grow clip">{visible(props.entry.name)}</h2>
         <button class="btn icon" aria-label={texts().close} onClick={toggleDetails}>
           <Icon name="close" />
         </button>

@@ -36,8 +36,10 @@ export interface Target {
 }
 
 export interface Change {
-  op: "mkdir" | "rename" | "copy" | "delete";
+  op: "add" | "mkdir" | "rename" | "copy" | "delete";
   path: string;
+  /** For `add`, in base64. */
+  content?: string;
   to?: string;
   to_project?: string;
   on_conflict?: "fail" | "keep_both" | "replace";

@@ -29,6 +29,7 @@ const texts = words({
     star: "Add star",
     unstar: "Remove star",
     newFolder: "New folder",
+    newText: "New text file",
     addFiles: "Add files",
     addFolder: "Add a whole folder",
     moveHere: "Move here",
@@ -45,6 +46,7 @@ const texts = words({
     star: "Mit Stern markieren",
     unstar: "Stern entfernen",
     newFolder: "Neuer Ordner",
+    newText: "Neue Textdatei",
     addFiles: "Dateien hinzufügen",
     addFolder: "Ganzen Ordner hinzufügen",
     moveHere: "Hierher verschieben",
@@ -52,6 +54,7 @@ const texts = words({
   },
 });
 
+const newText = () => import("../documents/new-text");
 const shareDialog = () => import("../sharing/share-dialog");
 
 interface Page {
@@ -74,6 +77,7 @@ export function createCommands(page: Page) {
   const run = {
     addFiles: () => choose(shownFolder()!, "files"),
     newFolder: () => openDialog((close) => <NewFolder folder={folder.address()} onClose={close} />),
+    newText: () => attempt(async () => (await newText()).askForText(texts().newText, folder.address())),
     remove(entry?: Entry) {
       const entries = chosen(entry);
       selection.none();
@@ -152,6 +156,7 @@ export function createCommands(page: Page) {
     { name: texts().addFiles, icon: "upload", key: "U", run: run.addFiles },
     { name: texts().addFolder, icon: "upload", run: () => choose(shownFolder()!, "folder") },
     { name: texts().newFolder, icon: "folder", key: "N", run: run.newFolder },
+    { name: texts().newText, icon: "document", run: run.newText },
   ];
 
   return { ...run, of, additions, canWrite: page.canWrite, rename: page.rename };

@@ -7,13 +7,13 @@ import { Icon } from "../parts/icon";
 import { words } from "../words";
 import { dropHandlers } from "./drag";
 import type { FolderAddress } from "./folder";
-import { nameOf, parentOf } from "./paths";
+import { nameOf, parentOf, visible } from "./paths";
 
 const texts = words({ en: { path: "Path" }, de: { path: "Pfad" } });
 
 /** Returns the name of a folder, or that of its project. */
 export function folderName(project: string, path: string): string {
-  return nameOf(path) || (projectCalled(project)?.name ?? project);
+  return visible(nameOf(path)) || (projectCalled(project)?.name ?? project);
 }
 
 export function Crumbs(props: { project: string; folder: FolderAddress }) {

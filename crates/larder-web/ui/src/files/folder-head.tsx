@@ -10,6 +10,7 @@ import { words } from "../words";
 import type { Commands } from "./commands";
 import { Crumbs, folderName } from "./crumbs";
 import type { Folder } from "./folder";
+import { visible } from "./paths";
 
 const texts = words({
   en: {
@@ -97,7 +98,7 @@ export function FolderHead(props: HeadProps) {
           {(change) => (
             <span class="tag now">
               <Icon name="ring" small />
-              {texts().changed(change().who!, change().name)}
+              {texts().changed(change().who!, visible(change().name))}
             </span>
           )}
         </Show>

@@ -7,7 +7,7 @@ import { Icon } from "../parts/icon";
 import { words } from "../words";
 import type { Target } from "./changes";
 import { foldersIn } from "./folders";
-import { nameOf, parentOf } from "./paths";
+import { nameOf, parentOf, visible } from "./paths";
 
 const rememberedMax = 3;
 
@@ -34,7 +34,7 @@ export function FolderPicker(props: PickerProps) {
   const [at, setAt] = createSignal<{ project: string; path: string } | undefined>(props.start);
   const [folders] = createResource(at, ({ project, path }) => foldersIn(project, path));
   const name = (place: { project: string; path: string }) =>
-    nameOf(place.path) || projectCalled(place.project)?.name || place.project;
+    visible(nameOf(place.path)) || projectCalled(place.project)?.name || place.project;
 
   function up() {
     const here = at()!;
@@ -101,7 +101,7 @@ function Choice(props: { name: string; onOpen: () => void }) {
     <li>
       <button onClick={() => props.onOpen()}>
         <Icon name="folder" class="kind-folder" />
-        <span class="grow clip">{props.name}</span>
+        <span class="grow clip">{visible(props.name)}</span>
         <Icon name="right" small />
       </button>
     </li>

@@ -29,6 +29,8 @@ const pageLength = 100;
 const requestsMax = 3;
 /** Several changes of others within this time, in milliseconds, cause one request. */
 const reloadInterval = 250;
+/** How often a folder with locked files is loaded again, in milliseconds. */
+const lockInterval = 10_000;
 /** How long a change of another user is marked, in milliseconds. */
 const freshFor = 8000;
 
@@ -53,6 +55,12 @@ export function createFolder(address: Accessor<FolderAddress>) {
       void reload();
     }),
   );
+  createEffect(() => {
+    // No event says that a lock has ended.
+    if (![...pages().values()].flat().some((entry) => entry.locked_by)) return;
+    const timer = setTimeout(reloadSoon, lockInterval);
+    onCleanup(() => clearTimeout(timer));
+  });
   onCleanup(onEvents(follow));
   onCleanup(() => clearTimeout(reloadTimer));
 

@@ -29,3 +29,16 @@ export function ownId(entry: { id: string }): string {
 export function projectOf(entry: { project?: string }, shown: string): string {
   return entry.project ?? shown;
 }
+
+/**
+ * Returns a name in which people see each character. Others would hide a part of it, or turn it around: `exe`
+ * at its end could seem to be in its middle.
+ */
+export function visible(name: string): string {
+  return pictured(name).replace(/[\u2028-\u202e\u2066-\u2069]/g, "\ufffd");
+}
+
+/** Returns a name with pictures in place of control characters, such as `␊` for a line feed. */
+export function pictured(name: string): string {
+  return name.replace(/[\0-\x1f]/g, (control) => String.fromCharCode(control.charCodeAt(0) + 0x2400));
+}

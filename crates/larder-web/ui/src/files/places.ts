@@ -4,7 +4,7 @@ import { go, toFolder } from "../address";
 import type { PlacedEntry } from "../api/types";
 import { projectCalled } from "../frame/projects";
 import { openFileIn } from "../viewer/opened";
-import { parentOf } from "./paths";
+import { parentOf, visible } from "./paths";
 
 function projectName(entry: Pick<PlacedEntry, "project">): string {
   return projectCalled(entry.project)?.name ?? entry.project;
@@ -12,7 +12,7 @@ function projectName(entry: Pick<PlacedEntry, "project">): string {
 
 /** Returns the folders above an entry, such as `home › Renovation`. */
 export function placeText(entry: Pick<PlacedEntry, "project" | "path">): string {
-  const folders = parentOf(entry.path).split("/").filter(Boolean);
+  const folders = visible(parentOf(entry.path)).split("/").filter(Boolean);
   return [projectName(entry), ...folders].join(" › ");
 }
 

@@ -10,7 +10,7 @@ import { words } from "../words";
 import { Marks } from "../sharing/marks";
 import type { Drag } from "./drag";
 import type { Folder } from "./folder";
-import { projectOf, stemLength } from "./paths";
+import { pictured, projectOf, stemLength, visible } from "./paths";
 import type { Selection } from "./selection";
 import { Thumbnail } from "./thumbnail";
 
@@ -168,7 +168,7 @@ function Name(props: RowProps & { entry: Entry }) {
   return (
     <span class="name">
       <a href={address()} tabindex="-1" draggable={false} onClick={onClick}>
-        {props.entry.name}
+        {visible(props.entry.name)}
       </a>
       <Show when={props.placeOf}>
         <small class="dim clip desk">{props.placeOf!(props.entry)}</small>
@@ -203,6 +203,10 @@ function NewName(props: { name: string; onEnd: (name: string | undefined) => voi
     field.setSelectionRange(0, stemLength(props.name));
   });
 
+  /** Returns the new name, with the control characters that the old one has. */
+  const typed = () =>
+    field.value.replace(/[␁-␟]/g, (shown) => [...props.name].find((own) => pictured(own) === shown) ?? shown);
+
   function end(name: string | undefined) {
     if (isOver) return;
     isOver = true;
@@ -214,11 +218,12 @@ function NewName(props: { name: string; onEnd: (name: string | undefined) => voi
       ref={field}
       class="input new-name"
       aria-label={texts().rename}
-      value={props.name}
-      onBlur={() => end(field.value)}
+      // A field would drop line feeds.
+      value={pictured(props.name)}
+      onBlur={() => end(typed())}
       onKeyDown={(event) => {
         event.stopPropagation();
-        if (event.key === "Enter") end(field.value);
+        if (event.key === "Enter") end(typed());
         if (event.key === "Escape") end(undefined);
       }}
     />

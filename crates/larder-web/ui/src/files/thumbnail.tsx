@@ -8,8 +8,8 @@ import type { FolderAddress } from "./folder";
 import { iconOf } from "./kinds";
 import { projectOf } from "./paths";
 
-/** What the server can decode; films and AVIF only if ffmpeg is installed there. */
-const decoded = /^(image\/(jpeg|png|webp|gif|avif)$|video\/)/;
+/** What the server can decode; all after GIF only if a program for it is installed there. */
+const decoded = /^image\/(jpeg|png|webp|gif|avif|hei[cf])$|^video|^audio|\/pdf$/;
 
 interface ThumbnailProps {
   /** The folder that has the file. */

@@ -2,6 +2,7 @@
 // back to where it was.
 
 import { Show, createSignal, onMount, type JSX } from "solid-js";
+import { visible } from "../files/paths";
 import { words } from "../words";
 import { Icon } from "./icon";
 
@@ -58,7 +59,7 @@ export function Dialog(props: DialogProps) {
       <div class="stack">
         <Show when={!props.isBare}>
           <div class="row">
-            <h2 class="grow clip">{props.title}</h2>
+            <h2 class="grow clip">{visible(props.title)}</h2>
             {!props.isNeeded && (
               <button class="btn icon" aria-label={texts().close} onClick={() => dialog.close()}>
                 <Icon name="close" />

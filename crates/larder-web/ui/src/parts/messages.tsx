@@ -2,6 +2,7 @@
 
 import { Show, createSignal } from "solid-js";
 import { Problem } from "../api/call";
+import { visible } from "../files/paths";
 import { words } from "../words";
 import { Icon } from "./icon";
 
@@ -65,7 +66,7 @@ export function MessageHost() {
         {(shown) => (
           <div class="toast" classList={{ problem: shown().isProblem }}>
             <span>
-              {shown().text}
+              {visible(shown().text)}
               <Show when={shown().hint}>
                 <small>{shown().hint}</small>
               </Show>

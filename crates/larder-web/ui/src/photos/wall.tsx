@@ -5,6 +5,7 @@ import { For, Show, createEffect, createMemo, createSignal, on, onCleanup, onMou
 import type { Entry } from "../api/types";
 import type { Folder } from "../files/folder";
 import { kindOf } from "../files/kinds";
+import { visible } from "../files/paths";
 import { Thumbnail } from "../files/thumbnail";
 import type { Selection } from "../files/selection";
 import { Icon } from "../parts/icon";
@@ -156,7 +157,7 @@ function Tile(props: WallProps & { entry: Entry; box: Box | undefined; height: n
       role="option"
       aria-selected={isPicked()}
       aria-label={props.entry.name}
-      title={props.entry.name}
+      title={visible(props.entry.name)}
       style={{
         transform: `translate(${box().left}px, ${box().top}px)`,
         width: `${box().width}px`,
@@ -174,7 +175,7 @@ function Tile(props: WallProps & { entry: Entry; box: Box | undefined; height: n
         edge={256}
         onShown={(picture) => noteRatio(props.entry, picture)}
       />
-      <span class="clip">{props.entry.name}</span>
+      <span class="clip">{visible(props.entry.name)}</span>
       <Show when={kindOf(props.entry) === "video"}>
         <span class="film">
           <Icon name="play" small />

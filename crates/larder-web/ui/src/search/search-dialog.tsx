@@ -4,7 +4,7 @@ import { For, Show, createEffect, createSignal, on } from "solid-js";
 import { address, go, to } from "../address";
 import type { PlacedEntry } from "../api/types";
 import { iconOf } from "../files/kinds";
-import { nameOf } from "../files/paths";
+import { nameOf, visible } from "../files/paths";
 import { openEntry, placeText, showInFolder } from "../files/places";
 import { number, when } from "../format";
 import { projectCalled } from "../frame/projects";
@@ -193,7 +193,7 @@ function Chip(props: { name: string; isOn: boolean; onPick: (isOn: boolean) => v
 }
 
 function Hit(props: { entry: PlacedEntry; q: string }) {
-  const parts = () => split(nameOf(props.entry.path), props.q);
+  const parts = () => split(visible(nameOf(props.entry.path)), props.q);
   return (
     <>
       <Icon {...iconOf(props.entry)} />

@@ -2,7 +2,7 @@
 
 import { For, Show, onMount } from "solid-js";
 import type { Link } from "../api/types";
-import { nameOf, parentOf } from "../files/paths";
+import { nameOf, parentOf, visible } from "../files/paths";
 import { date, until, when } from "../format";
 import { projectCalled } from "../frame/projects";
 import { copy } from "../parts/copy";
@@ -90,7 +90,7 @@ function LinkRow(props: { link: Link }) {
         class={props.link.is_folder ? "kind-folder" : "kind-other"}
       />
       <span class="grow">
-        <span class="strong clip">{name()}</span> <small class="dim">{place()}</small>
+        <span class="strong clip">{visible(name())}</span> <small class="dim">{visible(place())}</small>
         <br />
         <small class="dim">
           {visits()} · {props.link.expires ? texts().ends(until(props.link.expires)) : texts().lasts}

@@ -1,15 +1,19 @@
 // The content of a file, as far as a browser can show it.
 
-import { Match, Show, Switch, createResource, createSignal, type JSX } from "solid-js";
-import { contentAddress, textOf } from "../api/call";
+import { Match, Show, Switch, createSignal, lazy, type JSX } from "solid-js";
+import { contentAddress } from "../api/call";
 import type { Entry } from "../api/types";
 import type { FolderAddress } from "../files/folder";
 import { iconOf, kindOf } from "../files/kinds";
+import { visible } from "../files/paths";
 import { hasThumbnail, thumbnailAddress } from "../files/thumbnail";
 import { size } from "../format";
 import { Icon } from "../parts/icon";
 import { words } from "../words";
 import { createZoom } from "./zoom";
+
+const Text = lazy(() => import("../documents/text"));
+const Pdf = lazy(() => import("../documents/pdf"));
 
 const texts = words({
   en: { open: "Open in a new tab", download: "Download", noPreview: "There is no preview." },
@@ -18,13 +22,20 @@ const texts = words({
 
 /** The longest text that is shown, in bytes. */
 const textMax = 2 << 20;
-/** Text by its media type. Documents of office programs are archives. */
-const isText = /^text\/|json|xml|javascript|x-sh|yaml|toml|sql/;
-const isOffice = /officedocument|opendocument|msword/;
+/** The media types of texts, of unknown files, and of the films that have the extension of TypeScript. */
+const textTypes = /^text\/|json|xml|javascript|x-sh|x-tex|yaml|toml|sql|octet-stream|mpeg-tts/;
+/** Documents of office programs are archives. */
+const otherTypes = /officedocument|opendocument|msword|^image/;
+
+/** Returns true if a file is opened as a text. Its content may still show that it has none. */
+export function isText({ mime_type, size }: Entry): boolean {
+  return textTypes.test(mime_type ?? "") && !otherTypes.test(mime_type!) && size <= textMax;
+}
 
 interface ContentProps {
   folder: FolderAddress;
   file: Entry;
+  canWrite: boolean;
   onStep: (step: 1 | -1) => void;
   onClose: () => void;
 }
@@ -32,10 +43,15 @@ interface ContentProps {
 export function FileContent(props: ContentProps) {
   const address = () => contentAddress(props.folder.project, props.file.path, { at: props.folder.at });
   const kind = () => kindOf(props.file);
-  const type = () => props.file.mime_type ?? "";
-  const canRead = () => isText.test(type()) && !isOffice.test(type()) && props.file.size <= textMax;
+  const card = () => <Card file={props.file} address={address()} />;
   return (
-    <Switch fallback={<Card file={props.file} address={address()} />}>
+    <Switch fallback={card()}>
+      <Match when={isText(props.file)}>
+        <Text folder={props.folder} file={props.file} canWrite={props.canWrite} fallback={card()} />
+      </Match>
+      <Match when={kind() === "pdf"}>
+        <Pdf address={address()} name={props.file.name} fallback={card()} />
+      </Match>
       <Match when={kind() === "image"}>
         <Picture {...props} address={address()} />
       </Match>
@@ -53,9 +69,6 @@ export function FileContent(props: ContentProps) {
           <audio src={address()} controls preload="metadata" aria-label={props.file.name} />
         </Card>
       </Match>
-      <Match when={canRead()}>
-        <Text folder={props.folder} file={props.file} />
-      </Match>
     </Switch>
   );
 }
@@ -65,6 +78,7 @@ function Picture(props: ContentProps & { address: string }) {
   const [isWhole, setWhole] = createSignal(false);
   const [isLarge, setLarge] = createSignal(true);
   const [isBroken, setBroken] = createSignal(false);
+  const [hasSmall, setSmall] = createSignal(hasThumbnail(props.file));
   const zoom = createZoom({ onSwipe: props.onStep, onClose: props.onClose });
   const transform = () => {
     const { scale, x, y } = zoom.view();
@@ -72,12 +86,14 @@ function Picture(props: ContentProps & { address: string }) {
   };
   const thumbnail = () => thumbnailAddress({ folder: props.folder, entry: props.file, edge: 1024 });
   return (
-    <Show when={!isBroken()} fallback={<Card file={props.file} address={props.address} />}>
+    // Few browsers can show HEIC. The thumbnail then stays.
+    <Show when={!isBroken() || hasSmall()} fallback={<Card file={props.file} address={props.address} />}>
       <div class="picture" classList={{ large: isLarge() }} {...zoom.handlers}>
-        <Show when={hasThumbnail(props.file) && !isWhole()}>
+        <Show when={hasSmall() && !isWhole()}>
           <img
             src={thumbnail()}
-            alt=""
+            alt={isBroken() ? props.file.name : ""}
+            onError={() => setSmall(false)}
             style={{ transform: transform() }}
             // A smaller one is the whole picture, which is not enlarged.
             onLoad={({ currentTarget: { naturalWidth, naturalHeight } }) =>
@@ -85,28 +101,18 @@ function Picture(props: ContentProps & { address: string }) {
             }
           />
         </Show>
-        <img
-          src={props.address}
-          alt={props.file.name}
-          draggable={false}
-          style={{ transform: transform() }}
-          onLoad={() => setWhole(true)}
-          onError={() => setBroken(true)}
-        />
+        <Show when={!isBroken()}>
+          <img
+            src={props.address}
+            alt={props.file.name}
+            draggable={false}
+            style={{ transform: transform() }}
+            onLoad={() => setWhole(true)}
+            onError={() => setBroken(true)}
+          />
+        </Show>
       </div>
     </Show>
-  );
-}
-
-function Text(props: { folder: FolderAddress; file: Entry }) {
-  const [text] = createResource(
-    () => ({ ...props.folder, path: props.file.path, version: props.file.version }),
-    ({ project, path, at }) => textOf(project, path, { at }),
-  );
-  return (
-    <pre class="text" tabindex="0" aria-label={props.file.name}>
-      {text()}
-    </pre>
   );
 }
 
@@ -115,7 +121,7 @@ function Card(props: { file: Entry; address: string; children?: JSX.Element }) {
   return (
     <div class="card">
       <Icon {...iconOf(props.file)} />
-      <p class="strong">{props.file.name}</p>
+      <p class="strong">{visible(props.file.name)}</p>
       <p class="dim">{size(props.file.size)}</p>
       <Show when={props.children} fallback={<p class="dim">{texts().noPreview}</p>}>
         {props.children}

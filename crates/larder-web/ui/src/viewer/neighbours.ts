@@ -18,9 +18,14 @@ export function createNeighbours(folder: Folder, name: Accessor<string>) {
   });
   const [alone, setAlone] = createSignal<Entry>();
   // A list that is loaded again has the same files in other objects, which must not interrupt a film.
-  const file = createMemo(() => (place() === undefined ? alone() : folder.row(place()!)), undefined, {
-    equals: (one, other) => one?.path === other?.path && one?.version === other?.version,
-  });
+  const state = (entry?: Entry) => [entry?.id, entry?.path, entry?.version, entry?.locked_by].join();
+  const file = createMemo<Entry | undefined>(
+    // A file that moves out of the loaded part stays, because the user may be typing in it.
+    (last) =>
+      place() === undefined ? [alone(), last].find((one) => one?.name === name()) : folder.row(place()!),
+    undefined,
+    { equals: (one, other) => state(one) === state(other) },
+  );
 
   createEffect(() => {
     const wanted = name();

@@ -7,12 +7,13 @@ import { Details } from "../details/details";
 import { isDetailed, toggleDetails } from "../details/shown";
 import type { Commands } from "../files/commands";
 import type { Folder } from "../files/folder";
+import { visible } from "../files/paths";
 import { Thumbnail } from "../files/thumbnail";
 import { moment, number } from "../format";
 import { Icon } from "../parts/icon";
 import { attempt } from "../parts/messages";
 import { words } from "../words";
-import { FileContent } from "./content";
+import { FileContent, isText } from "./content";
 import { createNeighbours } from "./neighbours";
 import { closeFile, openFile } from "./opened";
 import "./viewer.css";
@@ -54,6 +55,8 @@ export function Viewer(props: ViewerProps) {
   coverPage(() => stage);
   const pick = () => near.place() !== undefined && props.pick(near.place()!);
   onCleanup(pick);
+  // The focus may have been in the last file.
+  createEffect(on(near.file, () => document.activeElement === document.body && stage.focus()));
 
   const step = (direction: 1 | -1) =>
     attempt(async () => {
@@ -72,8 +75,8 @@ export function Viewer(props: ViewerProps) {
     });
 
   function onKeyDown(event: KeyboardEvent) {
-    // The controls of a film or a sound have keys of their own.
-    const isOfMedia = event.target instanceof HTMLMediaElement && event.key !== "Escape";
+    // A text, and the controls of a film or a sound, have keys of their own.
+    const isOwn = (event.target as Element).matches("video, audio, textarea") && event.key !== "Escape";
     const keys: Record<string, () => void> = {
       ArrowLeft: () => step(-1),
       ArrowRight: () => step(1),
@@ -83,7 +86,8 @@ export function Viewer(props: ViewerProps) {
       Delete: () => props.commands.canWrite() && remove(),
     };
     const isOnButton = event.key === " " && event.target !== stage;
-    if (isOfMedia || isOnButton || event.ctrlKey || event.metaKey || !keys[event.key]) return;
+    if (isOwn || event.isComposing || isOnButton || event.ctrlKey || event.metaKey || !keys[event.key])
+      return;
     event.preventDefault();
     event.stopPropagation();
     keys[event.key]!();
@@ -105,7 +109,7 @@ export function Viewer(props: ViewerProps) {
             <Icon name="left" />
           </button>
           <p class="grow clip">
-            <span class="strong">{props.name}</span>
+            <span class="strong">{visible(props.name)}</span>
             <Show when={near.file()}>
               {(file) => <small class="desk">{moment(file().modified_at)}</small>}
             </Show>
@@ -129,9 +133,18 @@ export function Viewer(props: ViewerProps) {
           <button class="btn icon desk" aria-label={texts().previous} onClick={() => step(-1)}>
             <Icon name="left" />
           </button>
-          <Show when={near.file()} keyed>
+          <Show when={near.file()}>
             {(file) => (
-              <FileContent folder={props.folder.address()} file={file} onStep={step} onClose={closeFile} />
+              // A text stays while it is saved, and follows new versions itself.
+              <Show when={isText(file()) ? file().path : `${file().id}/${file().version}`} keyed>
+                <FileContent
+                  folder={props.folder.address()}
+                  file={file()}
+                  canWrite={props.commands.canWrite()}
+                  onStep={step}
+                  onClose={closeFile}
+                />
+              </Show>
             )}
           </Show>
           <button class="btn icon desk" aria-label={texts().next} onClick={() => step(1)}>

@@ -1,0 +1,12 @@
+// Finds what was typed in this browser, and did not reach the server before the page was closed.
+
+import { me } from "../session/session";
+
+/** The keys of the user's drafts begin with it. */
+export const draftPrefix = () => `draft/${me()?.user}/`;
+
+export const draftKeys = () => Object.keys(localStorage).filter((key) => key.startsWith(draftPrefix()));
+
+export async function saveDrafts() {
+  if (draftKeys().length > 0) (await import("./draft")).saveLeft();
+}

@@ -1,0 +1,96 @@
+// Markdown, code and PDF files in the viewer.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { pdf } from "./pdf.mjs";
+import { startServer } from "./server.mjs";
+
+let server, browser, anna;
+
+const guide = `# Rowing & you
+
+A *short* guide: \`a < b\` &amp; more. <kbd>Tags</kbd> stay text.
+See [the code](../main.rs) or [the end](#the-end).
+
+![Our boat](pictures/a%20boat.svg) ![From elsewhere](https://example.org/track.png)
+
+- [x] Oars
+- [ ] Water
+
+| day | km |
+|---|--:|
+| Monday | 12 |
+
+\`\`\`rust
+fn main() { println!("<b>"); }
+\`\`\`
+
+## The end
+`;
+
+before(async () => {
+  [server, browser] = await Promise.all([startServer(), startBrowser()]);
+  anna = await server.addUser("anna");
+  for (const folder of ["Club", "Club/pictures"]) await server.send("MKCOL", `/dav/home/${folder}`);
+  await server.put("Club/guide.md", guide);
+  const boat = `<svg xmlns="http://www.w3.org/2000/svg" width="120" height="40">
+    <path d="M0 0h120l-20 40H20z" fill="#62c9a5"/></svg>`;
+  await server.put("Club/pictures/a boat.svg", boat);
+  await server.put("main.rs", '// Counts.\nfn main() {\n    println!("{}", 1 + 2);\n}\n');
+  await server.put("book.pdf", pdf(Array.from({ length: 30 }, (_, at) => `Chapter ${at + 1}.`)));
+  await server.put("damaged.pdf", "not a document");
+});
+after(() => Promise.all([browser?.close(), server?.stop()]));
+
+async function open(address, options) {
+  const page = await browser.open(`${server.url}/p/home${address}`, options);
+  await logIn(page, anna);
+  return page;
+}
+
+test("Markdown shows pictures of the drive only, and leads to its files", async () => {
+  const page = await open("/Club?open=guide.md");
+  const text = page.getByRole("article");
+  await text.getByRole("heading", { name: "Rowing & you" }).waitFor();
+  await text.getByText("a < b & more. <kbd>Tags</kbd> stay text.").waitFor();
+  await text.getByRole("cell", { name: "Monday" }).waitFor();
+  await text.getByText("☑ Oars").waitFor();
+  const boat = text.getByRole("img");
+  assert.equal(await boat.evaluate((shown) => shown.decode().then(() => shown.naturalWidth)), 120);
+  const elsewhere = text.getByRole("link", { name: "From elsewhere" });
+  assert.equal(await elsewhere.getAttribute("href"), "https://example.org/track.png");
+  assert.equal(await text.locator(".hljs-string").textContent(), '"<b>"');
+  await assertAccessible(page);
+
+  await page.getByRole("button", { name: "Edit" }).click();
+  await page.getByRole("textbox").press("Control+End");
+  await page.keyboard.type("## Thanks");
+  await page.getByRole("button", { name: "Edit" }).click();
+  await text.getByRole("heading", { name: "Thanks" }).waitFor();
+
+  await text.getByRole("link", { name: "the code" }).click();
+  await page.getByRole("dialog", { name: "main.rs" }).locator(".hljs-keyword", { hasText: "fn" }).waitFor();
+  await assertAccessible(page);
+  assertNoFaults(page);
+});
+
+for (const size of ["desktop", "phone"]) {
+  test(`a PDF is drawn page by page on a ${size}`, async () => {
+    const page = await open("?open=book.pdf", { size });
+    const [first, last] = [1, 30].map((at) => page.getByRole("group", { name: `Page ${at} of 30` }));
+    await first.getByText("Chapter 1.").waitFor();
+    const corner = (canvas) => [...canvas.getContext("2d").getImageData(9, canvas.height - 9, 1, 1).data];
+    const [red, , blue] = await first.locator("canvas").evaluate(corner);
+    assert.ok(red < 9 && blue > 246, "the scan is decoded");
+    await assertAccessible(page);
+    await last.scrollIntoViewIfNeeded();
+    await last.getByText("Chapter 30.").waitFor();
+    await first.locator("canvas").waitFor({ state: "detached" });
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), page.viewportSize().width);
+
+    await page.keyboard.press("ArrowRight");
+    await page.getByRole("dialog", { name: "damaged.pdf" }).getByText("There is no preview.").waitFor();
+    assertNoFaults(page);
+  });
+}
