@@ -169,7 +169,8 @@ mod tests {
     fn guide() -> Vec<String> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let pages = std::fs::read_dir(root.join("docs/guide")).expect("the guide exists");
-        let pages = pages.map(|page| page.expect("the folder is readable").path());
+        let pages =
+            pages.map(|page| page.expect("the folder is readable").path()).filter(|page| page.is_file());
         let read = |page: PathBuf| std::fs::read_to_string(page).expect("the page is readable");
         pages.chain([root.join("README.md")]).map(read).collect()
     }
