@@ -10,6 +10,7 @@ mod followers;
 mod hostile;
 mod invites;
 mod jobs;
+mod locks;
 mod past;
 mod schedules;
 mod search;

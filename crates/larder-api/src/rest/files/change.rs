@@ -146,7 +146,7 @@ impl<'a> Change<'a> {
 
     /// Tries to make the change once. A concurrent change causes a `Conflict`.
     fn attempt(&self) -> Result<MadeChange> {
-        let path = DrivePath::parse(&self.delta.path)?;
+        let path = DrivePath::from_text(&self.delta.path)?;
         match self.delta.op {
             Operation::Add => {
                 let new = self.new_place(self.writer.entered, &path)?;
@@ -179,7 +179,7 @@ impl<'a> Change<'a> {
     /// # Errors
     /// `Invalid` for a change that needs commits of its own; those of [`Change::make`].
     pub(super) fn plan(&self) -> Result<PlannedChange> {
-        let path = DrivePath::parse(&self.delta.path)?;
+        let path = DrivePath::from_text(&self.delta.path)?;
         let is_plain = self.delta.to_project.is_none() && self.delta.parents != Some(true);
         match self.delta.op {
             Operation::Delete => self.plan_deletion(path),
@@ -223,7 +223,7 @@ impl<'a> Change<'a> {
     }
 
     fn new_path(&self) -> Result<DrivePath> {
-        DrivePath::parse(self.delta.to.as_ref().ok_or_else(|| Error::invalid("to: missing"))?)
+        DrivePath::from_text(self.delta.to.as_ref().ok_or_else(|| Error::invalid("to: missing"))?)
     }
 
     fn plan_deletion(&self, path: DrivePath) -> Result<PlannedChange> {

@@ -6,6 +6,7 @@
 //!   `together` makes several in one commit, each from a `planned_change`.
 //! - `folder` lists a folder in any order.
 //! - `trash`, `selected`, `versions` and `past` are about the history.
+//! - `locks` are those of editors in a page.
 //! - `events` returns what happened, and follows it.
 //! - `search` finds files of a project by a part of their name, and `found` those of all projects.
 
@@ -15,6 +16,7 @@ mod delta;
 pub(super) mod events;
 pub(super) mod folder;
 pub(super) mod found;
+pub(super) mod locks;
 pub(crate) mod past;
 mod planned_change;
 pub(super) mod search;
@@ -110,7 +112,7 @@ fn path_in_url(text: &str) -> Result<DrivePath, Failure> {
 /// # Errors
 /// 400 as for [`path_in_url`].
 pub(super) fn path_in_text(field: &str, text: &str) -> Result<DrivePath, Failure> {
-    DrivePath::parse(text).map_err(|error| Failure::invalid(field, error))
+    DrivePath::from_text(text).map_err(|error| Failure::invalid(field, error))
 }
 
 fn invalid_path(why: impl std::fmt::Display) -> Failure {

@@ -101,6 +101,8 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/stars", READ),
     ("PUT /api/projects/{project}/stars/{id}", WRITE_FILES),
     ("DELETE /api/projects/{project}/stars/{id}", WRITE_FILES),
+    ("PUT /api/projects/{project}/locks/{path}", WRITE_FILES),
+    ("DELETE /api/projects/{project}/locks/{path}", WRITE_FILES),
     ("GET /api/projects/{project}/trash", READ_FILES),
     ("POST /api/projects/{project}/trash/restore", WRITE_FILES),
     ("DELETE /api/projects/{project}/trash/restore", WRITE_FILES),

@@ -10,6 +10,7 @@ import { words } from "../words";
 import type { Commands } from "./commands";
 import { Crumbs, folderName } from "./crumbs";
 import type { Folder } from "./folder";
+import { visible } from "./paths";
 import { createTotalSize } from "./total-size";
 
 const texts = words({
@@ -100,7 +101,7 @@ export function FolderHead(props: HeadProps) {
           {(change) => (
             <span class="tag now">
               <Icon name="ring" small />
-              {texts().changed(change().who!, change().name)}
+              {texts().changed(change().who!, visible(change().name))}
             </span>
           )}
         </Show>
