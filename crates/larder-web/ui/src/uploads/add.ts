@@ -33,7 +33,10 @@ export function addFrom(transfer: DataTransfer, target: Target) {
   const items = [...transfer.items].filter((item) => item.kind === "file");
   const entries = items.map((item) => item.webkitGetAsEntry()).filter((entry) => entry !== null);
   const files = entries.length > 0 ? [] : [...transfer.files];
-  const opened = items.map((item) => (item as Reopenable).getAsFileSystemHandle?.().catch(() => null));
+  // Over plain HTTP, Chromium ends the page that asks for a handle.
+  const opened = (isSecureContext ? items : []).map((item) =>
+    (item as Reopenable).getAsFileSystemHandle?.().catch(() => null),
+  );
   attempt(async () => {
     const handles = (await Promise.all(opened)).filter((handle) => handle != null);
     await add({ files, entries, handles }, target);
@@ -51,7 +54,8 @@ export function choose(target: Target, kind: "files" | "folder") {
   input.click();
 }
 
-async function add(source: Source, target: Target) {
+/** Adds files and folders to a folder. */
+export async function add(source: Source, target: Target) {
   const { add } = await import("./queue");
   await add(source, target);
 }
