@@ -39,7 +39,7 @@ pub use failure::problem;
 pub use query::{has_flag, sets_flag};
 pub use rest::{
     ChosenFiles, FileProgress, FormEvent, LogIn, Multipart, PROVIDER_LOG_IN, REPLACES, RestCall,
-    carries_files, messages, requested_state,
+    carries_files, messages, requested_state, takes_password,
 };
 pub use user_limits::{UserLimiter, UserLimits};
 

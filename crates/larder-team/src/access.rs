@@ -116,13 +116,13 @@ impl Team {
     /// Checks that the user of the caller is there. All that gives or takes access to accounts needs this:
     /// users with their passwords, roles and second factors, devices and app passwords. The request has the
     /// password, or the cookie of a session that began in the last 10 minutes, or comes from the operator. A
-    /// token is never enough: what a thief does with it must end with it.
+    /// token or a log-in link is never enough: what a thief does with it must end with it.
     ///
     /// # Errors
     /// `Denied`.
     pub fn check_presence(&self, by: &Caller) -> Result<()> {
         match by.session() {
-            Some(session) if self.is_recent(session.made) => Ok(()),
+            Some(session) if self.is_recent(session.made) && !session.is_from_link => Ok(()),
             Some(_) => {
                 let error = Error::denied("this needs a log-in of the last 10 minutes");
                 Err(error.advise("log in again, or send the user's password with the request"))

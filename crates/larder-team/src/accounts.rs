@@ -50,17 +50,27 @@ pub struct UserChange {
     pub is_disabled: Option<bool>,
     /// A new password.
     pub password: Option<String>,
-    /// True to remove all devices and app passwords of the user, and the links to identities at a provider.
+    /// True to remove all devices and app passwords of the user, and all passkeys and linked identities.
     pub ends_tokens: bool,
     /// True to remove the second factor of a user who has lost it.
     pub ends_second_factor: bool,
+    /// True to remove the passkeys of a user who has lost them.
+    pub ends_passkeys: bool,
 }
 
 impl UserChange {
     /// Returns the events that `by` causes with it at the account `name`.
     fn events(&self, by: &Caller, name: &str) -> Vec<AuditEvent> {
-        let Self { server_role, email, quota_bytes, is_disabled, password, ends_tokens, ends_second_factor } =
-            self;
+        let Self {
+            server_role,
+            email,
+            quota_bytes,
+            is_disabled,
+            password,
+            ends_tokens,
+            ends_second_factor,
+            ..
+        } = self;
         let settings = names_of_changed(&[
             (server_role.is_some(), "server_role"),
             (email.is_some(), "email"),
@@ -72,6 +82,7 @@ impl UserChange {
             // A change of the password that also ends tokens is a single event.
             (*ends_tokens && password.is_none(), "tokens-ended"),
             (*ends_second_factor, "second-factor-removed"),
+            (self.ends_passkeys, "passkeys-ended"),
         ]);
         let mut events: Vec<AuditEvent> = events.into_iter().map(|event| by.event(event, name)).collect();
         if !settings.is_empty() {
@@ -208,7 +219,7 @@ impl Team {
     pub fn check_change(&self, by: &Caller, name: &str, change: &UserChange) -> Result<()> {
         by.must_be_admin()?;
         self.check_presence(by)?;
-        let locks_out = change.password.is_some() || change.ends_second_factor;
+        let locks_out = change.password.is_some() || change.ends_second_factor || change.ends_passkeys;
         if locks_out && name == by.user { by.must_send_password() } else { Ok(()) }
     }
 
@@ -248,6 +259,9 @@ impl Team {
         }
         if change.ends_tokens {
             after.unlink(|_| true);
+        }
+        if change.ends_tokens || change.ends_passkeys {
+            self.end_passkeys(by, &mut changes, &mut after)?;
         }
         changes.put(&after, Precondition::Version(seen.version));
         if before.is_active_admin() && !after.is_active_admin() {
@@ -343,6 +357,8 @@ pub(crate) fn new_account(name: &str, server_role: ServerRole, hash: String) -> 
         quota_bytes: None,
         state: AccountState::Active,
         second_factor: None,
+        passkeys: Vec::new(),
+        needs_passkey: false,
         identities: Vec::new(),
         was_unlinked: false,
         other: UnknownFields::new(),

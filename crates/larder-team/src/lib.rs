@@ -49,13 +49,15 @@ pub use cursor::Sealer;
 pub use holders::{HolderConnection, ListedHolder};
 pub use idempotency::{FirstAnswer, MultiStepRequest, RepeatableRequest, RequestName, StepIds};
 pub use invites::{Joined, NewInvite, SignUp};
-pub use logins::{ConfirmedIdentity, ListedSession, TotpSecret};
+pub use logins::{
+    ConfirmedIdentity, ListedSession, LogInLink, NewPasskey, PREFERENCES_MAX_BYTES, TotpSecret,
+};
 pub use members::{ChangedMember, NewMember};
 pub use passwords::{NewPassword, PASSWORD_MAX_BYTES, WRONG_CODE, WRONG_PASSWORD, generated_password};
 pub use projects::{ListedProject, NewProject, ProjectChange};
 pub use records::{
     Account, AccountState, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerHistory, GuardRecord,
-    Invite, LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, Member, Precondition,
+    Invite, LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, Member, Passkey, Precondition,
     Prepared, Project, RecordChanges, RecordPage, Records, RequestClient, Resolution, RunOutcome, Schedule,
     ScheduledRun, ScheduledTask, Scopes, SecondFactor, ServerRole, ServerTask, ShareKind, ShareLink, Stored,
     Token, TokenKind, Transfer, UnknownFields, Upload, UploadState, UploadedFile, Versioned, is_token,
@@ -75,6 +77,7 @@ use holders::Holders;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks, retry_on_conflict};
 use larder_store::ProjectStore;
+use logins::LogInLinks;
 use parking_lot::Mutex;
 use quota::QuotaShare;
 use std::collections::HashMap;
@@ -138,6 +141,8 @@ pub struct Team {
     live_tokens: Cache<Vec<u8>, Token>,
     /// Sessions that were used recently, by key.
     live_sessions: Cache<Vec<u8>, BrowserSession>,
+    /// The links with which other browsers can log in.
+    log_in_links: LogInLinks,
     /// The projects of users, by the name of the user.
     own_projects: Cache<String, OwnProjects>,
     shares: Cache<ProjectNumber, Arc<QuotaShare>>,
@@ -183,6 +188,7 @@ impl Team {
             identities: Cache::default(),
             live_tokens: Cache::default(),
             live_sessions: Cache::default(),
+            log_in_links: LogInLinks::default(),
             own_projects: Cache::default(),
             shares: Cache::default(),
             token_uses: TokenUses::default(),

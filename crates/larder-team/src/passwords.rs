@@ -44,7 +44,7 @@ const UNKNOWN_HASH: &str =
 pub struct NewPassword {
     /// The password.
     pub password: String,
-    /// True to remove the user's devices, app passwords and links to identities at a provider as well. All of
+    /// True to remove the user's devices, app passwords, passkeys and linked identities as well. All of
     /// them open the account without the password.
     #[serde(default)]
     pub end_devices: bool,
@@ -129,13 +129,15 @@ impl Team {
             let mut account = Account { hash: hash.clone(), has_first_password: false, ..account };
             if new.end_devices {
                 account.unlink(|_| true);
+                account.forget_passkeys(&mut changes);
             }
             if let Some(Versioned { version, record: session }) = own {
                 // From now on, the session depends only on the new password, even if it began with an
-                // identity.
+                // identity or a passkey.
                 let session = BrowserSession {
                     password: BrowserSession::password_of(&account),
                     identity: None,
+                    passkey: None,
                     ..session
                 };
                 changes.put(&session, Precondition::Version(version));

@@ -6,7 +6,7 @@
 
 use crate::accounts::{about_home, unknown};
 use crate::callers::Caller;
-use crate::logins::last_code_of;
+use crate::logins::{forget_preferences, last_code_of};
 use crate::members::{change_role, last_owner};
 use crate::records::{
     Account, AccountState, GuardRecord, Member, Precondition, Project, RecordChanges, Stored, Versioned,
@@ -118,9 +118,11 @@ impl Team {
             self.records.commit(changes)
         })?;
         retry(|| {
-            let Some(account) = self.leaving(name)? else { return Ok(()) };
+            let Some(mut account) = self.leaving(name)? else { return Ok(()) };
             let mut changes = RecordChanges::default();
             self.forget_tokens(&mut changes, name)?;
+            account.record.forget_passkeys(&mut changes);
+            forget_preferences(&mut changes, name);
             changes.remove(&account);
             self.records.commit(changes)
         })

@@ -355,7 +355,7 @@ pub(crate) fn forget_settings(changes: &mut RecordChanges, device: &str) {
     changes.forget_raw(RawTable::Settings, settings::range_of(device));
 }
 
-fn check_name(name: &str) -> Result<()> {
+pub(crate) fn check_name(name: &str) -> Result<()> {
     let fine = |letter: char| !letter.is_control() && letter != '/';
     if name.trim().is_empty() || name.len() > NAME_MAX_BYTES || !name.chars().all(fine) {
         let rule = "expected 1 to 64 bytes of text without slashes and control characters";

@@ -5,7 +5,7 @@ use super::archives;
 use super::auth::basic::Auth;
 use super::auth::rates::RequestRates;
 use super::auth::refusal::{Refusal, refused};
-use super::auth::{cookie, device_token, sender, session};
+use super::auth::{body, cookie, device_token, sender, session};
 use super::browser::{self, RequestGuard};
 use super::connection_account::ConnectionAccount;
 use super::counts::HttpCounts;
@@ -23,9 +23,8 @@ use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use http_body_util::{BodyExt, Full, Limited};
 use larder_api::{
-    Api, BODY_BYTES, BodyError, LogIn, SessionCookie, UnknownClient, carries_files, without_secrets,
+    Api, BodyError, SessionCookie, UnknownClient, carries_files, takes_password, without_secrets,
 };
 use larder_core::{Error, ErrorKind};
 use larder_team::Caller;
@@ -72,7 +71,9 @@ impl Web {
         let method = request.method().clone();
         let path = request.uri().path();
         let is_file = is_below(path, "/dav") || is_below(path, "/remote.php");
-        let is_of_page = browser::is_of_page(request.headers());
+        // Over plain HTTP, only the cookie shows that a page loads a picture or opens a socket.
+        let is_of_page = browser::is_of_page(request.headers())
+            || (is_below(path, "/api") && cookie::secret(request.headers(), false).is_some());
         let span = {
             let path = || without_secrets(path);
             // The user is known later.
@@ -120,7 +121,7 @@ impl Web {
         }
         let path = request.uri().path();
         if path == LOG_IN && request.method() == Method::POST {
-            Box::pin(self.log_in(request, client, connection)).await
+            Box::pin(self.log_in(request, None, client, connection)).await
         } else if is_below(path, "/api") {
             let base = BasePath::of(request.extensions()).to_owned();
             tus::with_address_below(self.api(request, client, connection).await, &base)
@@ -227,30 +228,26 @@ impl Web {
         client: Client,
         connection: &ConnectionAccount,
     ) -> Response {
-        let session = self.session(&request, client);
-        let caller = match session {
+        let caller = match self.session(&request, client) {
+            Some(Ok(caller)) if takes_password(request.method().as_str(), request.uri().path()) => {
+                return Box::pin(self.log_in(request, Some(caller), client, connection)).await;
+            }
             Some(caller) => caller,
             None => sender::caller(&self.auth, request.headers(), client.address).await,
         };
         self.call_api(request, caller, client, connection).await
     }
 
-    /// Answers a request whose body has the credentials.
+    /// Answers a request whose body has the credentials: a log-in, or a change in a `session`.
     async fn log_in(
         &self,
         request: Request<RequestBody>,
+        session: Option<Caller>,
         client: Client,
         connection: &ConnectionAccount,
     ) -> Response {
-        let (head, body) = request.into_parts();
-        // A body that is too long or incomplete counts as one without credentials.
-        let body = Limited::new(body, BODY_BYTES).collect().await;
-        let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-        let caller = match serde_json::from_slice::<LogIn>(&body) {
-            Ok(sent) => self.auth.log_in(sent, &head.headers, client.address).await,
-            Err(_) => Err(Refusal::Unknown),
-        };
-        self.call_api(Request::from_parts(head, Full::new(body)), caller, client, connection).await
+        let (request, caller) = body::caller(&self.auth, request, session, client.address).await;
+        self.call_api(request, caller, client, connection).await
     }
 
     /// Passes a request of `caller` to the API.

@@ -59,7 +59,8 @@ impl Access {
                 "Every user, with the password or in a session of the last 10 minutes. Tokens are refused."
             }
             Access::Password => {
-                "Every user, with the password in the request. Sessions and tokens are refused."
+                "Every user, with the password in the request. A session sends it in the body, as \
+                 `current_password`. Tokens are refused."
             }
             Access::Admin => "Admins.",
             Access::PresentAdmin => {
@@ -86,8 +87,7 @@ impl Access {
         match self {
             Access::Open => json!([]),
             Access::Invited => json!([{}, { "password": [] }, { "token": [] }, { "session": [] }]),
-            Access::Password => json!([{ "password": [] }]),
-            _ if self.needs_presence() || self == Access::Own => {
+            _ if self.needs_presence() || matches!(self, Access::Own | Access::Password) => {
                 json!([{ "password": [] }, { "session": [] }])
             }
             _ => json!([{ "password": [] }, { "token": [] }, { "session": [] }]),

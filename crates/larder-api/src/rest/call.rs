@@ -77,6 +77,11 @@ impl ApiCall {
         self.caller.as_ref().ok_or_else(missing)
     }
 
+    /// Returns the client, with or without credentials; `None` for a command on the server's machine.
+    pub(crate) fn sender(&self) -> Option<Arc<RequestClient>> {
+        self.caller.as_ref().map_or(&self.client, |caller| &caller.client).clone()
+    }
+
     /// Returns a variable part of the path, or an empty text if the endpoint has none with this name.
     pub(crate) fn param(&self, name: &str) -> &str {
         let found = self.params.iter().find(|(own, _)| *own == name);

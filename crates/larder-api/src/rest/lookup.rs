@@ -1,6 +1,7 @@
 //! Finds the endpoint that a request calls. `has` decides between this API and the device protocol.
 //! `endpoint` then checks if the caller may make the call.
 
+use super::access::Access;
 use super::endpoint::{Endpoint, PATH};
 use super::table::ENDPOINTS;
 use crate::failure::Failure;
@@ -32,6 +33,12 @@ pub fn carries_files(path: &str) -> bool {
     // The other ones create an upload.
     let is_piece = |endpoint: &Endpoint| endpoint.path.ends_with('}') && endpoint.parts(path).is_some();
     path.starts_with(OF_DEVICES) || streamed.any(is_piece)
+}
+
+/// Returns true if a request needs the password of its user, which a session sends in the body.
+pub fn takes_password(method: &str, path: &str) -> bool {
+    let mut with_password = ENDPOINTS.iter().filter(|endpoint| endpoint.access == Access::Password);
+    with_password.any(|endpoint| endpoint.method == method && endpoint.parts(path).is_some())
 }
 
 /// Finds the endpoint that a request calls.

@@ -46,7 +46,7 @@ pub(crate) use files::archives::Archives;
 pub use call::REPLACES;
 pub use files::archives::ChosenFiles;
 pub use files::past::requested_state;
-pub use lookup::carries_files;
+pub use lookup::{carries_files, takes_password};
 pub use people::identities::PROVIDER_LOG_IN;
 pub use people::sessions::LogIn;
 pub use transfers::FileProgress;

@@ -17,6 +17,8 @@ pub(crate) struct ServerDescription {
     provider: Option<Provider>,
     /// True while the first admin still has the password that the server has generated.
     first_run: bool,
+    /// The URL under which people reach this server; null if the operator has named none.
+    public_url: Option<String>,
     /// The user who is logged in; null for a stranger.
     user: Option<String>,
 }
@@ -39,6 +41,7 @@ pub(crate) fn describe(call: &ApiCall) -> Outcome {
         name: "Larder".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         provider,
+        public_url: Some(team.link("")).filter(|url| !url.is_empty()),
         first_run: team.has_first_password()?,
         user: call.by().ok().map(|caller| caller.user.clone()),
     }))

@@ -54,6 +54,10 @@ pub enum RecordTable {
     Transfers = 15,
     /// Events of transfers, by the id of the transfer and a number.
     TransferEvents = 16,
+    /// Passkeys by id.
+    Passkeys = 17,
+    /// What pages store for a user, by the name of the user.
+    Preferences = 18,
 }
 
 impl RecordTable {

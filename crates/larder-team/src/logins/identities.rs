@@ -4,6 +4,7 @@
 //! person. Users link their identities with the password. If the operator allows it, an equal e-mail address
 //! is enough.
 
+use super::sessions::SessionStart;
 use crate::accounts::{about_home, new_account};
 use crate::callers::{AccountStamp, Caller, Proof};
 use crate::passwords::hash_of_none;
@@ -73,7 +74,8 @@ impl Team {
         if account.state != AccountState::Active {
             return Err(Error::denied("this user cannot log in"));
         }
-        self.open_session(&identity.caller(&account), Some(&linked.id), false).map(Some)
+        let start = SessionStart { identity: Some(linked.id.clone()), ..SessionStart::default() };
+        self.open_session(&identity.caller(&account), &start).map(Some)
     }
 
     /// Links an identity to the user of a caller who sent the password. Does nothing if it is linked to that

@@ -39,12 +39,13 @@ impl Team {
     }
 
     /// Verifies the code of a caller who sent the right password, and returns the fully authenticated caller.
-    /// Returns `None` for a wrong code, and for one that was accepted before.
+    /// Returns `None` for a wrong code, and for one that was accepted before. The signature of a passkey
+    /// counts as a code.
     ///
     /// # Errors
     /// `NotFound` for an unknown user; `Corrupt` for a damaged record; errors of the catalog.
     pub fn with_code(&self, caller: &Caller, code: &str) -> Result<Option<Caller>> {
-        let code = plain(code);
+        let letters = plain(code);
         retry(|| {
             let seen = self.user(&caller.user)?;
             let account = &seen.record;
@@ -55,8 +56,16 @@ impl Team {
                 return Ok(Some(caller.clone()));
             }
             let mut changes = RecordChanges::default();
-            let is_of_app = self.take_app_code(&mut changes, account, &code)?;
-            if !is_of_app && !take_recovery_code(&mut changes, &seen, &code) {
+            let is_right = match self.take_signature(&mut changes, code)? {
+                Some(passkey) => account.passkeys.contains(&passkey.id),
+                // A secret that was never confirmed is not a factor.
+                None if !account.has_totp() => false,
+                None => {
+                    self.take_app_code(&mut changes, account, &letters)?
+                        || take_recovery_code(&mut changes, &seen, &letters)
+                }
+            };
+            if !is_right {
                 return Ok(None);
             }
             self.records.commit(changes)?;
@@ -79,7 +88,7 @@ impl Team {
         retry(|| {
             let Versioned { version, record: account } = self.user(&by.user)?;
             by.check_account(&account)?;
-            if account.has_second_factor() {
+            if account.has_totp() {
                 return Err(Error::denied("there is a second factor already: remove it first"));
             }
             let mut changes = RecordChanges::default();

@@ -1,9 +1,9 @@
 //! Sessions: begins, lists and ends them, and finds the user of a cookie.
 //!
 //! The secret of a cookie is like that of a token: 256 random bits, of which only the hash is stored. A
-//! session ends when its user gets another password, when the linked identity with which it began is
-//! unlinked, and 30 days after its last use. A brief one, whose cookie a program keeps on its disk, ends
-//! after 10 minutes: the removal of a device does not end it.
+//! session ends when its user gets another password, when the linked identity or the passkey with which it
+//! began is removed, and 30 days after its last use. A brief one, whose cookie a program keeps on its disk,
+//! ends after 10 minutes: the removal of a device does not end it.
 
 use crate::access::PRESENCE;
 use crate::callers::{Caller, Proof};
@@ -30,6 +30,19 @@ pub struct ListedSession {
     pub last_use: Option<LastUse>,
 }
 
+/// How a session begins. The default is a log-in with the password.
+#[derive(Default)]
+pub(super) struct SessionStart {
+    /// The id of the linked identity with which it ends.
+    pub(super) identity: Option<String>,
+    /// The id of the passkey with which it ends.
+    pub(super) passkey: Option<String>,
+    /// The id of the log-in link with which it begins.
+    pub(super) link: Option<String>,
+    /// True if it ends after [`PRESENCE`].
+    pub(super) is_brief: bool,
+}
+
 impl Team {
     /// Begins a session of a caller who sent the password. Returns it with the secret of its cookie, which is
     /// not stored. The secret is always new, which prevents session fixation.
@@ -39,7 +52,7 @@ impl Team {
     /// errors of the catalog.
     pub fn begin_session(&self, by: &Caller) -> Result<(BrowserSession, String)> {
         by.must_send_password()?;
-        self.open_session(by, None, false)
+        self.open_session(by, &SessionStart::default())
     }
 
     /// Does the same for a session that ends after [`PRESENCE`], even if it is used.
@@ -48,20 +61,15 @@ impl Team {
     /// Same as [`Team::begin_session`].
     pub fn begin_brief_session(&self, by: &Caller) -> Result<(BrowserSession, String)> {
         by.must_send_password()?;
-        self.open_session(by, None, true)
+        self.open_session(by, &SessionStart { is_brief: true, ..SessionStart::default() })
     }
 
-    /// Begins a session of a caller who has just logged in: with the linked identity that has the id
-    /// `identity`, or with the password.
+    /// Begins a session of a caller who has just logged in.
     ///
     /// # Errors
     /// `Denied` if the account has changed since the caller was authenticated; errors of the catalog.
-    pub(super) fn open_session(
-        &self,
-        by: &Caller,
-        identity: Option<&str>,
-        is_brief: bool,
-    ) -> Result<(BrowserSession, String)> {
+    pub(super) fn open_session(&self, by: &Caller, start: &SessionStart) -> Result<(BrowserSession, String)> {
+        let is_brief = start.is_brief;
         retry(|| {
             let account = self.user(&by.user)?.record;
             by.check_account(&account)?;
@@ -71,7 +79,9 @@ impl Team {
                 id: Token::new_id(self.random),
                 user: account.name.clone(),
                 password: BrowserSession::password_of(&account),
-                identity: identity.map(str::to_owned),
+                identity: start.identity.clone(),
+                passkey: start.passkey.clone(),
+                is_from_link: start.link.is_some(),
                 made: self.clock.now(),
                 until: if is_brief { self.end_of_presence() } else { self.end_without_use() },
                 is_brief,
@@ -82,6 +92,9 @@ impl Team {
             let excess = (earlier.len() + 1).saturating_sub(SESSIONS_MAX);
             earlier.iter().take(excess).for_each(|oldest| forget(&mut changes, oldest));
             changes.put(&session, Precondition::Absent);
+            if let Some(link) = &start.link {
+                changes.note(by.event("log-in-link-used", link));
+            }
             changes.note(by.event("logged-in", &session.id));
             self.records.commit(changes)?;
             Ok((session, secret))

@@ -77,6 +77,12 @@ pub struct Account {
     /// The second factor of a log-in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) second_factor: Option<SecondFactor>,
+    /// The ids of the passkeys with which the user can log in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub passkeys: Vec<String>,
+    /// The password needs a passkey beside it, or a code if the user has an authenticator app.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_passkey: bool,
     /// The identities with which the user can log in. Each belongs to one account at most.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub identities: Vec<LinkedIdentity>,
@@ -116,8 +122,13 @@ impl Account {
         self.identities.retain(|linked| !is_meant(linked));
     }
 
-    /// Returns true if the user needs a code beside the password.
+    /// Returns true if the user needs a code or a passkey beside the password.
     pub fn has_second_factor(&self) -> bool {
+        self.has_totp() || self.needs_passkey
+    }
+
+    /// Returns true if the user has turned on the codes of an authenticator app.
+    pub fn has_totp(&self) -> bool {
         self.second_factor.as_ref().is_some_and(|factor| factor.is_on)
     }
 }

@@ -12,6 +12,7 @@ mod changed_transfers;
 mod changes;
 mod guard;
 mod invite;
+mod passkey;
 mod project;
 mod schedule;
 mod session;
@@ -26,6 +27,7 @@ pub use audit::{AuditEntry, AuditEvent, RequestClient};
 pub use changes::{Precondition, RecordChanges};
 pub use guard::GuardRecord;
 pub use invite::Invite;
+pub use passkey::Passkey;
 pub use project::{FormerHistory, Member, Project};
 pub use schedule::{
     FolderPair, LastRun, Resolution, RunOutcome, Schedule, ScheduledRun, ScheduledTask, ServerTask,

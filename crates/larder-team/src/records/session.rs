@@ -23,6 +23,12 @@ pub struct BrowserSession {
     /// with the link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) identity: Option<String>,
+    /// The same for a passkey.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) passkey: Option<String>,
+    /// True if it began with a log-in link, which does not show that the user is there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_from_link: bool,
     /// When the user logged in.
     pub made: Timestamp,
     /// When it ends unless it is used.
@@ -50,13 +56,14 @@ impl BrowserSession {
     }
 
     /// Returns true while the user of `account`, as it is now, may use the session: the user can log in, and
-    /// still has the password and the linked identity with which it began.
+    /// still has the password, and the linked identity or the passkey with which it began.
     pub(crate) fn belongs_to(&self, account: &Account) -> bool {
         let is_linked = |id: &String| account.identities.iter().any(|linked| linked.id == *id);
         self.user == account.name
             && account.state == AccountState::Active
             && self.password == Self::password_of(account)
             && self.identity.as_ref().is_none_or(is_linked)
+            && self.passkey.as_ref().is_none_or(|id| account.passkeys.contains(id))
     }
 }
 

@@ -1,5 +1,9 @@
 //! Sessions of browsers: when they end, and for whom.
 
+mod links;
+mod passkeys;
+mod preferences;
+
 use crate::support::{DAY, PASSWORD, SECOND, add, log_in, operator, refusal, sent_by, team};
 use larder_core::{ErrorKind, Role};
 use larder_store::catalog::{RecordRange, RecordScan, RecordTable};

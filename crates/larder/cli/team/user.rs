@@ -79,6 +79,9 @@ enum UserCommand {
         /// Let the user log in without the authenticator app, which was lost
         #[arg(long)]
         no_totp: bool,
+        /// Remove the passkeys of the user, which were lost
+        #[arg(long)]
+        no_passkeys: bool,
     },
     /// Change a user's password
     Password {
@@ -141,7 +144,7 @@ impl UserArgs {
                 let added = server.ask("POST", "/api/users", Some(new))?;
                 context.show(&added, |added: UserEntry| with_password(format!("Added {name}"), added))?;
             }
-            UserCommand::Change { name, admin, disabled, quota, email, no_totp } => {
+            UserCommand::Change { name, admin, disabled, quota, email, no_totp, no_passkeys } => {
                 let mut change = json!({});
                 if let Some(is_admin) = admin {
                     change["server_role"] = json!(if is_admin { "admin" } else { "user" });
@@ -155,9 +158,8 @@ impl UserArgs {
                 if let Some(email) = email {
                     change["email"] = json!(Some(email).filter(|email| email != "off"));
                 }
-                if no_totp {
-                    change["end_totp"] = json!(true);
-                }
+                let ends = [("end_totp", no_totp), ("end_passkeys", no_passkeys)];
+                ends.iter().filter(|(_, is_set)| *is_set).for_each(|(name, _)| change[name] = json!(true));
                 let changed = server.ask("PATCH", &path(&name), Some(change))?;
                 context.show(&changed, |user: UserEntry| listed(&[user]))?;
             }

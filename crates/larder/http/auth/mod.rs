@@ -6,10 +6,12 @@
 //!   files that its rules include.
 //! - `session` finds the sender by the cookie of a browser's session, and `cookie` has its form. `form` is
 //!   that of pages for log-ins, and `pending_log_ins` keeps log-ins that people have begun there.
+//! - `body` finds the sender by the password in the body of a request.
 //! - `rates` limits requests, with the `buckets` that `attempts` uses, too.
 
 pub mod attempts;
 pub mod basic;
+pub mod body;
 pub mod buckets;
 pub mod cookie;
 pub mod device_token;

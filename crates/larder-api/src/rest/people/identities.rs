@@ -1,6 +1,7 @@
 //! Log-ins with an OpenID provider: the provider, and the identities that the caller has linked. Browsers log
 //! in and link with pages of the server above this API.
 
+use super::sessions::CurrentPassword;
 use crate::rest::call::ApiCall;
 use crate::rest::page::{Section, key_by_time};
 use crate::rest::reply::{Outcome, Reply};
@@ -55,6 +56,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
 
 /// Unlinks an identity from the caller's user.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
+    call.json::<CurrentPassword>()?;
     call.team.unlink_identity(call.by()?, call.param("id"))?;
     Ok(Reply::empty())
 }

@@ -5,7 +5,10 @@
 pub(super) mod audit;
 pub(super) mod devices;
 pub(super) mod identities;
+pub(super) mod links;
+pub(super) mod passkeys;
 pub(super) mod second_factor;
 pub(super) mod sessions;
+pub(super) mod settings;
 pub(super) mod tokens;
 pub(super) mod users;

@@ -1,5 +1,6 @@
 //! The second factor of the caller's log-ins: codes of an authenticator app, and recovery codes.
 
+use super::sessions::CurrentPassword;
 use crate::rest::call::ApiCall;
 use crate::rest::change::refused;
 use crate::rest::create::create;
@@ -34,6 +35,7 @@ pub(crate) struct RecoveryCodes {
 
 /// Makes a secret for the app. Nothing changes before the first code was sent.
 pub(crate) fn begin(call: &ApiCall) -> Outcome {
+    call.json::<CurrentPassword>()?;
     let TotpSecret { secret, uri } = call.team.begin_second_factor(call.by()?).map_err(refused)?;
     Ok(Reply::ok(&NewTotp { secret, uri }))
 }
@@ -51,6 +53,7 @@ pub(crate) fn confirm(call: &ApiCall) -> Outcome {
 
 /// Turns the second factor off.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
+    call.json::<CurrentPassword>()?;
     call.team.end_second_factor(call.by()?).map_err(refused)?;
     Ok(Reply::empty())
 }

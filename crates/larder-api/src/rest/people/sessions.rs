@@ -17,8 +17,20 @@ pub struct LogIn {
     pub user: String,
     /// The password.
     pub password: String,
-    /// A code of the authenticator app, or a recovery code, if the user has a second factor.
+    /// A code of the authenticator app, a recovery code or the signature of a passkey, if the user needs one.
     pub code: Option<String>,
+}
+
+/// The password that a session sends again. The server above this API checks it, like that of a log-in.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CurrentPassword {
+    /// The present password, in a session.
+    #[serde(rename = "current_password")]
+    _password: Option<String>,
+    /// The code or the signature of a passkey beside it, if the user needs one.
+    #[serde(rename = "current_code")]
+    _code: Option<String>,
 }
 
 /// A user who has logged in. The cookie of the answer has the secret of the session.
@@ -55,9 +67,14 @@ pub(crate) fn log_in(call: &ApiCall) -> Outcome {
     let begun =
         if call.earlier.is_brief { call.team.begin_brief_session(by) } else { call.team.begin_session(by) };
     let (session, secret) = begun?;
+    Ok(logged_in(session, secret))
+}
+
+/// Returns the answer to a log-in, whose cookie has the secret of the session.
+pub(super) fn logged_in(session: BrowserSession, secret: String) -> Reply {
     let csrf_token = session.csrf_token();
     let BrowserSession { user, id, .. } = session;
-    Ok(Reply::ok(&LoggedIn { user, session: id, csrf_token }).with_cookie(Some(secret)))
+    Reply::ok(&LoggedIn { user, session: id, csrf_token }).with_cookie(Some(secret))
 }
 
 /// Ends the session that sent the request, if it came from one.

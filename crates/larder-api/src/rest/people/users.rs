@@ -29,6 +29,10 @@ pub(crate) struct Me {
     scopes: Scopes,
     /// True if the user needs a code of an authenticator app to log in.
     totp: bool,
+    /// The number of passkeys.
+    passkeys: usize,
+    /// True if the password needs a passkey beside it, or a code if `totp` is true.
+    needs_passkey: bool,
     /// The CSRF token, which pages send in the header `X-CSRF-Token` with each change; null without a
     /// session.
     csrf_token: Option<String>,
@@ -55,6 +59,8 @@ pub(crate) struct User {
     tokens: u64,
     /// True if the user needs a code of an authenticator app to log in.
     totp: bool,
+    /// The number of passkeys.
+    passkeys: usize,
     /// The version, for `if_version`. Lists and answers to a creation lack it.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
@@ -114,12 +120,15 @@ pub(crate) struct UserChange {
     disabled: Option<bool>,
     /// A new password.
     password: Option<String>,
-    /// True to remove all devices and app passwords of the user, and the links to accounts at a provider.
+    /// True to remove all devices, app passwords and passkeys, and the links to accounts at a provider.
     #[serde(default)]
     end_tokens: bool,
     /// True to let the user log in without an authenticator app that was lost.
     #[serde(default)]
     end_totp: bool,
+    /// True to remove the passkeys of the user, whose password then needs none.
+    #[serde(default)]
+    end_passkeys: bool,
     /// Refuse the change if the user has another version.
     if_version: Option<u64>,
 }
@@ -139,9 +148,15 @@ pub(crate) struct LeavingUser {
 pub(crate) struct OwnPassword {
     /// 8 to 1,024 bytes.
     password: String,
-    /// True to remove all devices and app passwords of the user, and the links to accounts at a provider.
+    /// True to remove all devices, app passwords and passkeys, and the links to accounts at a provider.
     #[serde(default)]
     end_devices: bool,
+    /// The present password, in a session.
+    #[serde(rename = "current_password")]
+    _password: Option<String>,
+    /// The code or the signature of a passkey beside it, if the user needs one.
+    #[serde(rename = "current_code")]
+    _code: Option<String>,
 }
 
 /// The result of a change of the password.
@@ -155,18 +170,28 @@ pub struct ChangedPassword {
 pub(crate) fn me(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let account = call.team.user(&by.user)?.record;
-    let totp = account.has_second_factor();
+    let totp = account.has_totp();
     let csrf_token = by.session().map(BrowserSession::csrf_token);
-    let Account { name, server_role, quota_bytes, .. } = account;
+    let Account { name, server_role, quota_bytes, passkeys, needs_passkey, .. } = account;
     // Credentials for one project say nothing about the others.
     let quota = quota_bytes.filter(|_| by.only.is_none());
     let used = by.only.is_none().then(|| call.team.used_by(&name)).transpose()?;
-    Ok(Reply::ok(&Me { user: name, server_role, quota, used, scopes: by.scopes, totp, csrf_token }))
+    Ok(Reply::ok(&Me {
+        user: name,
+        server_role,
+        quota,
+        used,
+        scopes: by.scopes,
+        totp,
+        passkeys: passkeys.len(),
+        needs_passkey,
+        csrf_token,
+    }))
 }
 
 /// Changes the password of the caller's user.
 pub(crate) fn set_password(call: &ApiCall) -> Outcome {
-    let OwnPassword { password, end_devices } = call.json()?;
+    let OwnPassword { password, end_devices, .. } = call.json()?;
     let new = NewPassword { password, end_devices };
     let devices = call.team.change_password(call.by()?, &new, call.earlier.session.as_deref())?;
     Ok(Reply::ok(&ChangedPassword { devices }))
@@ -217,8 +242,17 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
 
 /// Changes a user.
 pub(crate) fn update(call: &ApiCall) -> Outcome {
-    let UserChange { server_role, email, quota, disabled, password, end_tokens, end_totp, if_version } =
-        call.json()?;
+    let UserChange {
+        server_role,
+        email,
+        quota,
+        disabled,
+        password,
+        end_tokens,
+        end_totp,
+        end_passkeys,
+        if_version,
+    } = call.json()?;
     let new = larder_team::UserChange {
         server_role,
         email,
@@ -227,6 +261,7 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
         password,
         ends_tokens: end_tokens,
         ends_second_factor: end_totp,
+        ends_passkeys: end_passkeys,
     };
     let team = &call.team;
     let by = call.by()?;
@@ -260,7 +295,8 @@ fn shown(team: &Team, account: Account) -> Result<User> {
 
 /// Describes a user without projects and tokens.
 fn of_account(account: Account, role: Option<Role>) -> User {
-    let totp = account.has_second_factor();
+    let totp = account.has_totp();
+    let passkeys = account.passkeys.len();
     let Account { name, server_role, email, quota_bytes: quota, state, .. } = account;
-    User { name, server_role, role, email, quota, used: 0, state, tokens: 0, totp, version: None }
+    User { name, server_role, role, email, quota, used: 0, state, tokens: 0, totp, passkeys, version: None }
 }

@@ -1,8 +1,9 @@
 //! The endpoints of the REST API. This table is the only place that lists them: requests, commands and the
 //! description of the API find them here. `history` has the part about earlier versions and
-//! deleted files, and `sync` that about uploads and devices.
+//! deleted files, `log_ins` that about passkeys and links, and `sync` that about uploads and devices.
 
 mod history;
+mod log_ins;
 mod sync;
 
 use crate::news;
@@ -16,6 +17,7 @@ use crate::rest::server;
 use crate::rest::transfers;
 use crate::values::entry;
 use larder_team::ProjectAction;
+use log_ins::OF_LOG_INS;
 use sync::OF_SYNC;
 
 const DESCRIBE: Access = Project(ProjectAction::Describe);
@@ -38,12 +40,12 @@ const CHANGES: Endpoint = Endpoint::new("POST", "/api/projects/{project}/changes
     .repeatable();
 
 pub(super) static ENDPOINTS: &[Endpoint] = &{
-    let mut all = [OF_SYNC[0]; OTHERS.len() + OF_SYNC.len()];
-    let mut at = 0;
-    while at < all.len() {
-        all[at] = if at < OTHERS.len() { OTHERS[at] } else { OF_SYNC[at - OTHERS.len()] };
-        at += 1;
-    }
+    let mut all = [OF_SYNC[0]; OTHERS.len() + OF_LOG_INS.len() + OF_SYNC.len()];
+    let (others, rest) = all.split_at_mut(OTHERS.len());
+    let (of_log_ins, of_sync) = rest.split_at_mut(OF_LOG_INS.len());
+    others.copy_from_slice(OTHERS);
+    of_log_ins.copy_from_slice(OF_LOG_INS);
+    of_sync.copy_from_slice(OF_SYNC);
     all
 };
 
@@ -78,9 +80,11 @@ const OTHERS: &[Endpoint] = &[
         .about("Lists the log-ins at the provider that the caller has linked.")
         .lists::<identities::LinkedLogIn>(),
     Endpoint::new("DELETE", "/api/auth/identities/{id}", Password, identities::remove)
-        .about("Unlinks one of them, and ends the sessions that began with it."),
+        .about("Unlinks one of them, and ends the sessions that began with it.")
+        .takes::<sessions::CurrentPassword>(),
     Endpoint::new("POST", "/api/auth/totp", Password, second_factor::begin)
         .about("Makes a secret for an authenticator app, which counts after the first code.")
+        .takes::<sessions::CurrentPassword>()
         .returns::<second_factor::NewTotp>(200),
     Endpoint::new("POST", "/api/auth/totp/confirm", Own, second_factor::confirm)
         .about("Makes the codes of the app necessary for log-ins, and returns recovery codes.")
@@ -88,7 +92,8 @@ const OTHERS: &[Endpoint] = &[
         .returns::<second_factor::RecoveryCodes>(200)
         .repeatable(),
     Endpoint::new("DELETE", "/api/auth/totp", Password, second_factor::remove)
-        .about("Makes the password enough for log-ins again."),
+        .about("Makes the password enough for log-ins again.")
+        .takes::<sessions::CurrentPassword>(),
     Endpoint::new("GET", "/api/users", Admin, users::list)
         .about("Lists the users by name.")
         .lists::<users::User>(),

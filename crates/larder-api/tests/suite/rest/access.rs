@@ -37,7 +37,7 @@ const READ_FILES: Row = [401, 0, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
 const WRITE_FILES: Row = [401, 403, 0, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 
 /// The endpoints. Members leave in the last row.
-const EXPECTED: [(&str, Row); 109] = [
+const EXPECTED: [(&str, Row); 122] = [
     ("GET /api/openapi.json", OPEN),
     ("GET /api/docs", OPEN),
     ("GET /api/server", OPEN),
@@ -53,6 +53,19 @@ const EXPECTED: [(&str, Row); 109] = [
     ("POST /api/auth/totp", PASSWORD),
     ("POST /api/auth/totp/confirm", OWN),
     ("DELETE /api/auth/totp", PASSWORD),
+    ("POST /api/auth/links", PRESENT),
+    ("GET /api/auth/links/{id}", OWN),
+    ("POST /api/auth/login/link", OPEN),
+    ("POST /api/auth/challenge", OPEN),
+    ("POST /api/auth/login/passkey", OPEN),
+    ("POST /api/auth/passkey-options", PRESENT),
+    ("GET /api/auth/passkeys", OWN),
+    ("POST /api/auth/passkeys", PRESENT),
+    ("PATCH /api/auth/passkeys/{id}", OWN),
+    ("DELETE /api/auth/passkeys/{id}", PRESENT),
+    ("PUT /api/auth/passkey-need", PASSWORD),
+    ("GET /api/me/settings", OWN),
+    ("PATCH /api/me/settings", OWN),
     ("GET /api/users", ADMIN),
     ("GET /api/people?q=o", [401, 403, 403, 403, 403, 0, 0, 0, 0, 0, 0, 0]),
     ("POST /api/users", PRESENT_ADMIN),

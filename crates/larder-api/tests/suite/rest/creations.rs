@@ -1,6 +1,6 @@
 //! Each request that creates something can be sent again with the same Idempotency-Key.
 
-use super::{KEY, caller, ok, send, send_at_once, uploads};
+use super::{KEY, caller, ok, send, send_at_once, sessions, uploads};
 use crate::support::{World, actor};
 use larder_core::{DrivePath, NodeId};
 use larder_drive::{Actor, RestorePoint};
@@ -22,9 +22,15 @@ const TESTED_ELSEWHERE: [&str; 5] = [
 
 /// Requests that create nothing, or nothing that could be there twice. A new one belongs here only if that is
 /// true for it, too.
-const NO_CREATIONS: [&str; 16] = [
+const NO_CREATIONS: [&str; 21] = [
     // Their answers are not remembered: see docs/decisions/0281-log-ins-are-not-remembered.md.
     "/api/auth/login",
+    "/api/auth/login/link",
+    "/api/auth/login/passkey",
+    "/api/auth/challenge",
+    "/api/auth/passkey-options",
+    // A second link replaces the first one.
+    "/api/auth/links",
     "/api/auth/totp",
     "/api/auth/logout",
     "/api/projects/{project}/restore",
@@ -46,8 +52,9 @@ const NO_CREATIONS: [&str; 16] = [
 ];
 
 /// Returns the requests: who sends each, to which endpoint, and what.
-fn creations() -> [(&'static str, &'static str, Value); 12] {
+fn creations(world: &World) -> [(&'static str, &'static str, Value); 13] {
     [
+        ("ann", "/api/auth/passkeys", sessions::new_passkey(world)),
         ("ann", "/api/users", json!({ "name": "fay", "password": "long enough" })),
         ("ann", "/api/tokens", json!({ "name": "backup", "scopes": "read" })),
         ("ann", "/api/v1/devices", json!({ "name": "laptop" })),
@@ -79,7 +86,7 @@ fn each_creation_can_be_repeated() {
     ok(&world, &ann, "POST /api/projects/photos/files/update", files);
     let invite = ok(&world, &ann, "POST /api/projects/photos/invites", json!({ "role": "viewer" }));
     let token = invite["token"].as_str().expect("there is a secret");
-    for (number, (user, path, body)) in creations().into_iter().enumerate() {
+    for (number, (user, path, body)) in creations(&world).into_iter().enumerate() {
         let by = caller(&world, user);
         let line = format!("POST {path}").replace("{project}", "photos").replace("{token}", token);
         let key = format!("request-{number}");
@@ -101,7 +108,7 @@ fn each_post_that_creates_something_accepts_a_key() {
         let accepts_key = parameters.iter().any(|parameter| parameter["name"] == "Idempotency-Key");
         assert_eq!(accepts_key, !NO_CREATIONS.contains(&path.as_str()), "{path}");
         let is_tested = TESTED_ELSEWHERE.contains(&path.as_str())
-            || creations().iter().any(|(_, listed, _)| listed == path);
+            || creations(&world).iter().any(|(_, listed, _)| listed == path);
         assert_eq!(is_tested, accepts_key, "{path} has to be repeated by a test");
     }
 }

@@ -2,9 +2,12 @@
 
 use super::{SECRET, caller, ok, send};
 use crate::support::World;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use larder_api::{AuthError, SessionCookie};
 use larder_team::{Caller, ConfirmedIdentity};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 /// Logs in, and returns the answer and the caller in the new session.
 fn log_in(world: &World, user: &str) -> (Value, Caller) {
@@ -132,4 +135,20 @@ fn users_list_their_linked_log_ins_and_unlink_with_the_password() {
     assert_eq!(list(&ann), json!([]));
     let none = send(&world, Err(AuthError::Unknown), "GET /api/auth/provider", &[], &Value::Null).json();
     assert_eq!(none, json!({ "label": null, "url": null }));
+}
+
+/// Returns the body that adds a passkey. Source: W3C Web Authentication Level 3, § 6.5.
+pub(super) fn new_passkey(world: &World) -> Value {
+    let challenge = world.team.passkey_challenge().expect("the key is readable");
+    let client =
+        json!({ "type": "webauthn.create", "challenge": challenge, "origin": "https://drive.example" });
+    let key = b"\xa4\x01\x01\x03\x27\x20\x06\x21\x58\x20";
+    let data = [&Sha256::digest("drive.example")[..], &[0x45], &[0; 20], &[0, 1, 7], key, &[9; 32]].concat();
+    let start = b"\xa3\x63fmt\x64none\x67attStmt\xa0\x68authData\x58";
+    json!({
+        "name": "Laptop",
+        "credential": URL_SAFE_NO_PAD.encode([7]),
+        "client_data": URL_SAFE_NO_PAD.encode(client.to_string()),
+        "attestation": URL_SAFE_NO_PAD.encode([&start[..], &[data.len() as u8], &data].concat()),
+    })
 }

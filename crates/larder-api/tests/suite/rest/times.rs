@@ -1,6 +1,6 @@
 //! All answers have times as RFC 3339 in UTC, and no other numbers or dates.
 
-use super::{SECRET, caller, ok};
+use super::{SECRET, caller, ok, sessions};
 use crate::support::{START_S, World};
 use larder_team::{Caller, ConfirmedIdentity};
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ fn checked(world: &World, by: &Caller, line: &str, body: Value) -> Value {
 }
 
 /// Creates something of each kind that has a time. Returns what stands for the variable parts of paths.
-fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 6] {
+fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 7] {
     let post = |path: &str, body: Value| checked(world, ann, &format!("POST /api/{path}"), body);
     let text = |answer: &Value, field: &str| answer[field].as_str().expect("there is a text").to_owned();
     let events = checked(world, ann, "GET /api/projects/home/events", Value::Null);
@@ -56,6 +56,8 @@ fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 6] {
     ] });
     post("projects/home/files/update", files);
     post("auth/login", json!({ "user": "ann", "password": SECRET }));
+    post("auth/passkeys", sessions::new_passkey(world));
+    let link = post("auth/links", Value::Null);
     let identity = ConfirmedIdentity {
         issuer: "https://id.example".to_owned(),
         subject: "1".to_owned(),
@@ -86,6 +88,7 @@ fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 6] {
     let progress = json!({ "action": "progress", "bytes_transferred": 4 });
     checked(world, ann, &format!("PATCH /api/projects/home/transfers/{transfer}"), progress);
     [
+        ("links/{id}", format!("links/{}", text(&link, "id"))),
         ("upload/{id}", format!("upload/{}", text(&upload, "upload_id"))),
         ("transfers/{id}", format!("transfers/{transfer}")),
         ("list/{id}", format!("list/{device}")),
