@@ -2,6 +2,7 @@
 
 import { inFolder } from "../files/paths";
 import type { Source } from "./add";
+import { withTakenTime } from "./taken";
 
 export interface FoundFile {
   /** The path below the folder to which it is added. */
@@ -12,7 +13,8 @@ export interface FoundFile {
 
 /** Returns all files, and the folders without entries. */
 export async function* filesIn(source: Source): AsyncGenerator<FoundFile> {
-  for (const file of source.files) yield { path: file.webkitRelativePath || file.name, file };
+  for (const file of source.files)
+    yield { path: file.webkitRelativePath || file.name, file: await withTakenTime(file) };
   for (const entry of source.entries) yield* belowEntry(entry, entry.name);
   if (source.entries.length > 0) return;
   for (const handle of source.handles) yield* belowHandle(handle, handle.name);
