@@ -36,6 +36,16 @@ fn log_ins_work_in_a_browser() {
 }
 
 #[test]
+fn passkeys_log_in_with_a_browser() {
+    check("passkeys");
+}
+
+#[test]
+fn phones_use_the_app_in_a_browser() {
+    check("phone");
+}
+
+#[test]
 fn pictures_are_seen_in_a_browser() {
     check("pictures");
 }

@@ -2,8 +2,8 @@
 //! of its page. The app itself is in `ui/`; building Larder needs no Node.
 
 /// The first steps of the addresses at which the app shows a page. `ui/src/app.tsx` has the pages.
-pub const PAGES: [&str; 9] =
-    ["deleted", "devices", "links", "p", "recent", "search", "server", "settings", "starred"];
+pub const PAGES: [&str; 10] =
+    ["deleted", "devices", "links", "p", "phone", "recent", "search", "server", "settings", "starred"];
 
 /// The content security policy of the page. It allows what comes from this server only, and no inline code.
 /// Solid writes its templates as HTML, which the policy `default` of `ui/src/trusted-types.ts` allows.
@@ -12,6 +12,9 @@ pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self
     media-src 'self' blob:; font-src 'self'; connect-src 'self'; worker-src 'self'; manifest-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
     trusted-types default";
+
+/// The content security policy of the service worker, which requests the files of the app.
+pub const WORKER_POLICY: &str = "default-src 'none'; connect-src 'self'";
 
 /// The built files by their paths.
 static FILES: &[(&str, &[u8])] = &include!(concat!(env!("OUT_DIR"), "/files.rs"));

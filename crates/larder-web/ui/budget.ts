@@ -7,11 +7,12 @@ import type { Plugin, Rolldown } from "vite";
 const firstMax = 45_000;
 const allMax = 150_000;
 /** Large parts that few pages load. */
-const exempt = /pdf|highlight/;
+export const exempt = /pdf|highlight/;
 
 export function budget(): Plugin {
   return {
     name: "budget",
+    enforce: "post",
     generateBundle(_, bundle) {
       const files = Object.values(bundle).filter((file) => /\.(js|css)$/.test(file.fileName));
       const bytes = new Map(files.map((file) => [file.fileName, brotliCompressSync(contentOf(file)).length]));

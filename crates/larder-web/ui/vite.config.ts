@@ -1,6 +1,7 @@
 import { defineConfig } from "vite";
 import solid from "vite-plugin-solid";
 import { budget } from "./budget";
+import { serviceWorker } from "./service-worker";
 
 /** The server that `npm run dev` uses: the one on this machine, unless LARDER names another one. */
 const server = process.env.LARDER ?? "http://127.0.0.1:4918";
@@ -10,7 +11,7 @@ const proxy = { target: server, changeOrigin: false, ws: true, secure: false };
 export default defineConfig({
   // Addresses of files are relative, because the server may run below a path.
   base: "./",
-  plugins: [solid(), budget()],
+  plugins: [solid(), serviceWorker(), budget()],
   build: {
     outDir: "../dist",
     emptyOutDir: true,

@@ -84,6 +84,10 @@ pub fn router(shown: PagesState) -> Router {
         .route("/", get(app).options(options))
         .route("/assets/{name}", get(asset))
         .route("/icon.svg", get(asset))
+        .route("/icon-192.png", get(asset))
+        .route("/icon-512.png", get(asset))
+        .route("/manifest.webmanifest", get(asset))
+        .route("/service-worker.js", get(service_worker))
         .route("/healthz", get(health))
         // Browsers ask for an icon with the first page.
         .route("/favicon.ico", get(StatusCode::NO_CONTENT))
@@ -123,6 +127,12 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
         Some((name, Ok(bytes))) => (about, [(header::CONTENT_ENCODING, name)], bytes).into_response(),
         _ => (about, asset.bytes).into_response(),
     }
+}
+
+/// Returns the service worker of the app. The policy of its own answer says what it may request.
+async fn service_worker(uri: Uri, headers: HeaderMap) -> Response {
+    ([(header::CONTENT_SECURITY_POLICY, larder_web::WORKER_POLICY)], asset(uri, headers).await)
+        .into_response()
 }
 
 async fn options() -> Response {

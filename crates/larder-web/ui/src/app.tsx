@@ -16,9 +16,11 @@ import { FirstPasswordPage } from "./session/first-password";
 import { LogInAgain, LogInPage } from "./session/log-in";
 import { greet } from "./people/welcome";
 import { begin, me, server } from "./session/session";
+import { loadPreferences } from "./settings/preferences";
 import { loadLinks } from "./sharing/links";
 import { loadStars } from "./starred/stars";
 
+const LinkLogIn = lazy(() => import("./phone/link-log-in"));
 const PastPage = lazy(() => import("./past/past-page"));
 
 /** The pages besides Files, by the first step of their address. They are loaded when they are opened. */
@@ -26,6 +28,7 @@ const pages: Record<string, Component> = {
   devices: lazy(() => import("./devices/devices-page")),
   deleted: lazy(() => import("./deleted/deleted-page")),
   links: lazy(() => import("./sharing/links-page")),
+  phone: lazy(() => import("./phone/phone-page")),
   recent: lazy(() => import("./recent/recent-page")),
   search: lazy(() => import("./search/search-page")),
   server: lazy(() => import("./admin/server-page")),
@@ -34,11 +37,18 @@ const pages: Record<string, Component> = {
 };
 
 export function App() {
-  onMount(() => begin().catch(reportProblem));
+  onMount(() =>
+    begin()
+      .catch(reportProblem)
+      .then(() => import.meta.env.PROD && import("./install/install")),
+  );
   addEventListener("keydown", onKeyDown);
   return (
     <>
       <Switch>
+        <Match when={me() !== undefined && address() && location.hash.includes("secret=")}>
+          <LinkLogIn />
+        </Match>
         <Match when={me() === null}>
           <LogInPage />
         </Match>
@@ -63,7 +73,7 @@ export function App() {
 
 function Page() {
   onMount(() => attempt(async () => (await loadProjects(), greet())));
-  onMount(() => attempt(async () => void (await Promise.all([loadLinks(), loadStars()]))));
+  onMount(() => attempt(async () => void (await Promise.all([loadLinks(), loadStars(), loadPreferences()]))));
   createEffect(() => {
     const first = projects()[0];
     if (!isKnown() && first) go(toFolder(first.name, ""), { replace: true });

@@ -1,10 +1,15 @@
-// Allows the templates of Solid, which writes them as HTML. The content policy of the server forbids
-// everything else that could turn text into code. This must run before any component.
+// Allows the templates of Solid, which writes them as HTML, and the service worker. The content policy of
+// the server forbids everything else that could turn text into code. This must run before any component.
 // Source: W3C Trusted Types, default policies.
 
+import { to } from "./address";
+
 interface TrustedTypes {
-  createPolicy(name: string, rules: { createHTML(html: string): string }): unknown;
+  createPolicy(name: string, rules: Record<string, (text: string) => string | null>): unknown;
 }
 
 const types = (window as { trustedTypes?: TrustedTypes }).trustedTypes;
-types?.createPolicy("default", { createHTML: (html) => html });
+types?.createPolicy("default", {
+  createHTML: (html) => html,
+  createScriptURL: (url) => (url === to("service-worker.js") ? url : null),
+});

@@ -10,7 +10,11 @@ const axe = await readFile(fileURLToPath(import.meta.resolve("axe-core/axe.min.j
 export const sizes = { desktop: { width: 1280, height: 800 }, phone: { width: 390, height: 844 } };
 
 export async function startBrowser() {
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium" });
+  const browser = await chromium.launch({
+    executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
+    // A name that is not of this machine: over plain HTTP, browsers leave out features and headers there.
+    args: ["--host-resolver-rules=MAP drive.test 127.0.0.1"],
+  });
   return {
     close: () => browser.close(),
     /** Opens a page in a new session. `size` is `desktop` or `phone`, and `scheme` `light` or `dark`. */

@@ -9,12 +9,13 @@ import { fileURLToPath } from "node:url";
 
 const built = fileURLToPath(new URL("../../../../target/debug/larder", import.meta.url));
 
-export async function startServer() {
+/** `options` are further arguments of `larder up`. */
+export async function startServer(options = []) {
   const folder = await mkdtemp(join(tmpdir(), "larder-web-"));
   const program = process.env.LARDER_BIN ?? built;
   const env = { ...process.env, HOME: folder, XDG_RUNTIME_DIR: folder };
   const own = ["--data", join(folder, "data")];
-  const child = spawn(program, [...own, "up", "--no-mount", "--listen", "127.0.0.1:0"], { env });
+  const child = spawn(program, [...own, "up", "--no-mount", "--listen", "127.0.0.1:0", ...options], { env });
   const ended = new Promise((resolve) => child.once("exit", resolve));
   const said = await firstLines(child);
   const url = said.match(/http:\/\/127\.0\.0\.1:\d+/)[0];

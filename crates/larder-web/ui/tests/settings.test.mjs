@@ -107,6 +107,35 @@ test("a speed applies to chosen hours of the week", async () => {
   assertNoFaults(page);
 });
 
+test("look, language and keys follow a user to another browser", async () => {
+  const dora = await server.addUser("dora");
+  const page = await openSettings(dora);
+  const canvas = (page) => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+  const light = await canvas(page);
+  const save = (change) => Promise.all([page.waitForResponse("**/api/me/settings"), change()]);
+  await save(() => page.getByLabel("Look").selectOption("dark"));
+  assert.notEqual(await canvas(page), light);
+  await assertAccessible(page);
+  await save(() => page.getByRole("switch", { name: "Commands by single letters" }).click());
+  await save(() => page.getByLabel("Language").selectOption("de"));
+
+  const other = await browser.open(`${server.url}/settings`);
+  await logIn(other, dora);
+  await other.getByRole("heading", { level: 1, name: "Einstellungen" }).waitFor();
+  assert.equal(await canvas(other), await canvas(page));
+  const isSearchAsked = () =>
+    other.evaluate(
+      () =>
+        !document.body.dispatchEvent(
+          new KeyboardEvent("keydown", { key: "/", bubbles: true, cancelable: true }),
+        ),
+    );
+  assert.equal(await isSearchAsked(), false);
+  await other.getByRole("switch", { name: "Befehle mit einzelnen Buchstaben" }).click();
+  assert.equal(await isSearchAsked(), true);
+  [page, other].forEach(assertNoFaults);
+});
+
 test("an admin adds a user, who can log in until the admin disables them", async () => {
   const page = await browser.open(`${server.url}/server`);
   await logIn(page, server.admin);

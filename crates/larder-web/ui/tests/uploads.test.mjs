@@ -15,7 +15,7 @@ let server, browser, folder, anna;
 
 before(async () => {
   [server, browser, folder] = await Promise.all([
-    startServer(),
+    startServer(["--trusted-proxy", "127.0.0.1"]),
     startBrowser(),
     mkdtemp(join(tmpdir(), "larder-uploads-")),
   ]);
@@ -32,8 +32,8 @@ async function write(path, content) {
   await writeFile(join(folder, path), content);
 }
 
-async function open() {
-  const page = await browser.open(server.url);
+async function open(url = server.url) {
+  const page = await browser.open(url);
   // A busy machine takes seconds for a file.
   page.setDefaultTimeout(60_000);
   page.on("dialog", (dialog) => dialog.accept());
@@ -56,11 +56,12 @@ async function drop(page, path) {
 const panel = (page) => page.getByRole("region", { name: "Uploads" });
 const heading = (page, text) => panel(page).getByRole("heading", { name: text });
 
-/** Limits how fast a page sends, in bytes a second. */
+/** Limits how fast a page sends, in bytes a second. Returns a function that ends this. */
 async function slowDown(page, speed) {
   const debug = await page.context().newCDPSession(page);
   const limits = { offline: false, latency: 0, downloadThroughput: -1, uploadThroughput: speed };
   await debug.send("Network.emulateNetworkConditions", limits);
+  return () => debug.send("Network.emulateNetworkConditions", { ...limits, uploadThroughput: -1 });
 }
 
 async function assertSame(path) {
@@ -184,6 +185,32 @@ test("a reload, an ended session and a lost connection interrupt no upload", asy
 
   await heading(page, "Added 1 file").waitFor();
   await assertSame("Film");
+  await page.close();
+});
+
+test("a session that ends during an upload opens no window of the browser", async () => {
+  await write("Talk/talk.mp4", randomBytes(largeBytes));
+  const page = await open(server.url.replace("127.0.0.1", "drive.test"));
+  // For `Basic`, a browser with a screen would ask for a password itself.
+  const challenges = [];
+  page.on(
+    "response",
+    (answer) => answer.status() === 401 && challenges.push(answer.headers()["www-authenticate"]),
+  );
+  const speedUp = await slowDown(page, 256 << 10);
+  await drop(page, "Talk");
+  await page.waitForFunction(() => document.querySelector(".panel li progress")?.value > 0);
+  await server.send("DELETE", "/api/auth/sessions", { by: anna });
+  await speedUp();
+  const again = page.getByRole("dialog", { name: "Log in" });
+  await again.getByLabel("Password").fill(anna.password);
+  await page.evaluate(
+    () => new Promise((onerror) => Object.assign(new Image(), { onerror, src: "/api/me" })),
+  );
+  await again.getByRole("button", { name: "Log in" }).click();
+  await heading(page, "Added 1 file").waitFor();
+  await assertSame("Talk");
+  assert.deepEqual([...new Set(challenges)], ['Session realm="Larder"']);
   await page.close();
 });
 

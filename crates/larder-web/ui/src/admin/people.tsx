@@ -29,6 +29,7 @@ const texts = words({
     quota: "Space",
     password: "New password",
     noCode: "Log in without a code",
+    noPasskeys: "Remove passkeys",
     disable: "Disable",
     enable: "Enable",
     remove: "Remove",
@@ -48,6 +49,7 @@ const texts = words({
     quota: "Platz",
     password: "Neues Passwort",
     noCode: "Ohne Code anmelden lassen",
+    noPasskeys: "Passkeys entfernen",
     disable: "Sperren",
     enable: "Entsperren",
     remove: "Entfernen",
@@ -129,6 +131,7 @@ function commandsFor(user: User, onChanged: () => void): Command[] {
     { name: texts().quota, icon: "jar", run: ask(Quota) },
     { name: texts().password, icon: "lock", run: ask(NewPassword) },
     user.totp && { name: texts().noCode, icon: "phone", run: change({ end_totp: true }) },
+    user.passkeys > 0 && { name: texts().noPasskeys, icon: "lock", run: change({ end_passkeys: true }) },
     {
       name: isAdmin ? texts().makeUser : texts().makeAdmin,
       icon: "people",

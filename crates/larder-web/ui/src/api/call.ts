@@ -1,7 +1,9 @@
 // Calls the REST API of the server. This is the only place that sends requests, apart from uploads.
 
 import { base } from "../address";
-import { hasSession, me, newSession } from "../session/session";
+import { hasSession, newSession } from "../session/session";
+import { checkConnection } from "./events";
+import { isRemembered, recall, remember } from "./offline";
 
 export interface Request {
   query?: Record<string, string | number | boolean | undefined>;
@@ -11,10 +13,6 @@ export interface Request {
   accept?: string;
   /** True for a log-in: if the server refuses it, there is no session to wait for. */
   isLogIn?: boolean;
-  /** The password of the user, which changes of the account need again. */
-  password?: string;
-  /** The code that users with an authenticator app send beside it. */
-  code?: string;
 }
 
 /** Why the server refused a request. `message` and `hint` are for people. */
@@ -50,7 +48,8 @@ export function changeHeaders(): Record<string, string> {
  * Throws a `Problem` if the server refuses, and one with status 0 if it cannot be reached.
  */
 export async function call<Answer>(method: string, path: string, request: Request = {}): Promise<Answer> {
-  const text = await (await send(method, path, request)).text();
+  const isKept = method === "GET" && isRemembered(path);
+  const text = isKept ? await readOrRecall(path, request) : await (await send(method, path, request)).text();
   return (text ? JSON.parse(text) : undefined) as Answer;
 }
 
@@ -60,14 +59,26 @@ export async function textOf(project: string, path: string, query?: Request["que
   return (await send("GET", address, { query, accept: "*/*" })).text();
 }
 
+/** Without a connection, returns the last answer to the same request. */
+async function readOrRecall(path: string, request: Request): Promise<string> {
+  const address = base + path + queryText(request.query);
+  try {
+    const text = await (await send("GET", path, request)).text();
+    remember(address, text);
+    return text;
+  } catch (error) {
+    const last = (error as Problem).status === 0 && (await recall(address));
+    if (!last) throw error;
+    return last;
+  }
+}
+
 async function send(method: string, path: string, request: Request): Promise<Response> {
-  const isChange = method !== "GET";
   const headers: Record<string, string> = {
     Accept: request.accept ?? "application/json",
-    ...(isChange ? changeHeaders() : {}),
+    // Over plain HTTP, only this shows the server that a page asks, which needs no window for a password.
+    ...changeHeaders(),
   };
-  if (request.password) headers.Authorization = `Basic ${base64(`${me()?.user}:${request.password}`)}`;
-  if (request.code) headers["Larder-Code"] = request.code;
   if (request.body !== undefined) headers["Content-Type"] = "application/json";
   const response = await fetch(base + path + queryText(request.query), {
     method,
@@ -76,6 +87,7 @@ async function send(method: string, path: string, request: Request): Promise<Res
     body: request.body === undefined ? undefined : JSON.stringify(request.body),
   }).catch((error: Error) => {
     if (error.name === "AbortError") throw error;
+    void checkConnection();
     throw new Problem(0, "unavailable", error.message);
   });
   if (response.status === 401 && hasSession() && !request.isLogIn) {
@@ -107,10 +119,6 @@ function queryText(query: Request["query"] = {}): string {
   const text = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
   // `+` means a space in forms only.
   return text && "?" + text.replaceAll("+", "%20");
-}
-
-function base64(text: string): string {
-  return btoa(String.fromCodePoint(...new TextEncoder().encode(text)));
 }
 
 /** Changes of accounts and passwords need a log-in of the last minutes. */

@@ -31,6 +31,9 @@ let isLive = false;
 let socket: WebSocket | undefined;
 let wait = retryMin;
 
+addEventListener("offline", checkConnection);
+addEventListener("online", () => wait > retryMin && connect());
+
 /** Calls `listener` for each event until the returned function is called. */
 export function onEvents(listener: Listener): () => void {
   listeners.add(listener);
@@ -53,20 +56,25 @@ export function connect() {
     const message = JSON.parse(data);
     notify(message.resync ? null : message.events);
   };
-  opened.onclose = async () => {
+  opened.onclose = () => {
     if (socket !== opened) return;
-    socket = undefined;
-    isLive = false;
-    setTimeout(connect, wait * (0.5 + Math.random() / 2));
-    wait = Math.min(wait * 2, retryMax);
-    // Some proxies pass no WebSockets. The app works without them.
-    setOnline(
-      await fetch(`${base}/healthz`).then(
-        ({ ok }) => ok,
-        () => false,
-      ),
-    );
+    connectLater();
+    void checkConnection();
   };
+}
+
+/** Finds out whether the server can be reached. Some proxies pass no WebSockets. */
+export async function checkConnection() {
+  const health = await fetch(`${base}/healthz`).catch(() => undefined);
+  // A socket notices a lost network only after minutes.
+  if (!setOnline(Boolean(health?.ok)) && socket) connectLater();
+}
+
+function connectLater() {
+  disconnect();
+  isLive = false;
+  setTimeout(connect, wait * (0.5 + Math.random() / 2));
+  wait = Math.min(wait * 2, retryMax);
 }
 
 /** Loads what is shown again after a change by this page, unless its events arrive anyway. */

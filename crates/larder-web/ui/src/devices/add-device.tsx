@@ -1,6 +1,7 @@
 // How to use the files elsewhere: one way for each kind of program, with what to copy to it.
 
 import { For, Show, createSignal, onCleanup, type JSX } from "solid-js";
+import { go, to } from "../address";
 import type { Token } from "../api/types";
 import { Copied } from "../parts/copied";
 import { Dialog } from "../parts/dialog";
@@ -23,8 +24,8 @@ const texts = words({
     command: "command",
     waiting: "This page notices when the computer has logged in.",
     phone: "Phone or tablet",
-    phoneNote: "With the app of Nextcloud",
-    phoneHow: "Enter this address in the app. It opens a page on which you log in.",
+    phoneNote: "In its browser, or with the app of Nextcloud",
+    phoneHow: "Add a phone",
     windows: "Windows",
     windowsNote: "As a drive in the Explorer",
     windowsHow:
@@ -55,8 +56,8 @@ const texts = words({
     command: "Befehl",
     waiting: "Diese Seite merkt, wenn sich der Computer angemeldet hat.",
     phone: "Telefon oder Tablet",
-    phoneNote: "Mit der App von Nextcloud",
-    phoneHow: "Gib diese Adresse in der App ein. Sie öffnet eine Seite, auf der du dich anmeldest.",
+    phoneNote: "Im Browser oder mit der App von Nextcloud",
+    phoneHow: "Telefon hinzufügen",
     windows: "Windows",
     windowsNote: "Als Laufwerk im Explorer",
     windowsHow: "Im Explorer: Dieser PC › Netzlaufwerk verbinden. Gib Adresse, Namen und Passwort ein.",
@@ -93,8 +94,9 @@ export function AddDevice(props: { onClose: () => void }) {
           <small class="dim">{texts().waiting}</small>
         </Way>
         <Way icon="phone" name={texts().phone} note={texts().phoneNote}>
-          <p>{texts().phoneHow}</p>
-          <Copied label={texts().address} text={serverAddress} />
+          <button class="btn" onClick={() => (props.onClose(), go(to("phone")))}>
+            {texts().phoneHow}
+          </button>
         </Way>
         <Way icon="screen" name={texts().windows} note={texts().windowsNote}>
           <Show when={!isPlain} fallback={<p class="warn">{texts().tls}</p>}>

@@ -30,6 +30,7 @@ const texts = words({
     links: "Links I shared",
     own: "This account",
     devices: "Devices",
+    phone: "Add a phone",
     settings: "Settings",
     server: "Server",
     deleted: "Deleted files",
@@ -48,6 +49,7 @@ const texts = words({
     links: "Meine Links",
     own: "Dieses Konto",
     devices: "Geräte",
+    phone: "Telefon hinzufügen",
     settings: "Einstellungen",
     server: "Server",
     deleted: "Gelöschte Dateien",
@@ -172,7 +174,8 @@ function AccountButton() {
   const user = () => me()!.user;
   const commands = () => [
     { name: texts().settings, icon: "settings" as const, run: () => go(to("settings")) },
-    { name: texts().logOut, icon: "right" as const, run: () => void logOut() },
+    { name: texts().phone, icon: "phone" as const, run: () => go(to("phone")) },
+    { name: texts().logOut, icon: "right" as const, run: () => attempt(logOut) },
   ];
   return (
     <button

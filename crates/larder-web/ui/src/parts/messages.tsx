@@ -8,12 +8,19 @@ import { Icon } from "./icon";
 const shownFor = 10_000;
 
 const texts = words({
-  en: { undo: "Undo", undone: "Undone", close: "Close", offline: "The server cannot be reached." },
+  en: {
+    undo: "Undo",
+    undone: "Undone",
+    close: "Close",
+    offline: "The server cannot be reached.",
+    later: "Try it again when the connection is back.",
+  },
   de: {
     undo: "Rückgängig",
     undone: "Rückgängig gemacht",
     close: "Schließen",
     offline: "Der Server ist nicht erreichbar.",
+    later: "Versuche es noch einmal, wenn die Verbindung zurück ist.",
   },
 });
 
@@ -38,7 +45,7 @@ export function report(text: string, undo?: () => Promise<void>) {
 export function reportProblem(error: unknown) {
   const isLost = error instanceof Problem && error.status === 0;
   const text = isLost ? texts().offline : (error as Error).message;
-  const hint = error instanceof Problem ? error.hint : undefined;
+  const hint = isLost ? texts().later : (error as Partial<Problem>).hint;
   show({ text, hint, isProblem: true });
 }
 

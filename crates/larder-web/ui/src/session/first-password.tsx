@@ -42,8 +42,8 @@ export function FirstPasswordPage() {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
     try {
-      const body = { password: next() };
-      await call("PUT", "/api/v1/password", { body, password: String(form.get("now")), isLogIn: true });
+      const body = { password: next(), current_password: form.get("now") };
+      await call("PUT", "/api/v1/password", { body, isLogIn: true });
       // The change has ended all sessions.
       await logIn(me()!.user, next());
       await begin();

@@ -6,7 +6,7 @@ import { Brand } from "../parts/brand";
 import { Dialog } from "../parts/dialog";
 import { Field, PasswordField } from "../parts/field";
 import { words } from "../words";
-import { keepSession, logIn, logInReason, me, server } from "./session";
+import { hasPasskeys, keepSession, logIn, logInReason, logInWithPasskey, me, server } from "./session";
 
 const texts = words({
   en: {
@@ -14,6 +14,8 @@ const texts = words({
     name: "Name",
     password: "Password",
     code: "Code of your authenticator app",
+    passkey: "Use a passkey",
+    more: "The password is not enough. Enter a code, or use your passkey.",
     wrong: "Name or password is wrong.",
     offline: "The server cannot be reached.",
     with: (provider: string) => `Log in with ${provider}`,
@@ -25,6 +27,8 @@ const texts = words({
     name: "Name",
     password: "Passwort",
     code: "Code deiner Authenticator-App",
+    passkey: "Passkey benutzen",
+    more: "Das Passwort reicht nicht. Gib einen Code ein, oder benutze deinen Passkey.",
     wrong: "Name oder Passwort ist falsch.",
     offline: "Der Server ist nicht erreichbar.",
     with: (provider) => `Mit ${provider} anmelden`,
@@ -64,14 +68,18 @@ function LogInForm(props: { user?: string }) {
   const [why, setWhy] = createSignal<string>();
   const [isBusy, setBusy] = createSignal(false);
 
-  async function send(event: SubmitEvent) {
+  function send(event: SubmitEvent) {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
     const text = (name: string) => String(form.get(name) ?? "");
+    void tryTo(() => logIn(text("user"), text("password"), text("code")));
+  }
+
+  async function tryTo(enter: () => Promise<void>) {
     setBusy(true);
     setWhy(undefined);
     try {
-      await logIn(text("user"), text("password"), text("code"));
+      await enter();
     } catch (error) {
       setWhy(explain(error as Error));
     }
@@ -79,12 +87,13 @@ function LogInForm(props: { user?: string }) {
   }
 
   function explain(error: Error): string {
-    if (!(error instanceof Problem) || error.status === 0) return texts().offline;
+    if (!(error instanceof Problem)) return error.message;
+    if (error.status === 0) return texts().offline;
     if (error.status !== 401) return error.message;
     const asksForCode = /\bcode\b/.test(error.message);
     const isFirst = asksForCode && !needsCode();
     setNeedsCode((was) => was || asksForCode);
-    return isFirst ? "" : texts().wrong;
+    return isFirst ? texts().more : texts().wrong;
   }
 
   return (
@@ -100,6 +109,11 @@ function LogInForm(props: { user?: string }) {
       <button class="btn cta wide" disabled={isBusy()}>
         {texts().title}
       </button>
+      <Show when={hasPasskeys}>
+        <button class="btn wide" type="button" disabled={isBusy()} onClick={() => tryTo(logInWithPasskey)}>
+          {texts().passkey}
+        </button>
+      </Show>
       <Show when={server()?.provider}>
         {(provider) => (
           <a class="btn wide" href={provider().url}>

@@ -2,9 +2,12 @@
 // had been requested goes on afterwards.
 
 import { createSignal } from "solid-js";
-import { call, setCsrfToken } from "../api/call";
+import { base } from "../address";
+import { call, setCsrfToken, type Problem } from "../api/call";
 import { connect, disconnect } from "../api/events";
+import { forget, recall, remember } from "../api/offline";
 import type { Me, Server } from "../api/types";
+import { signWithPasskey } from "./passkeys";
 
 /** `undefined` until it is known, `null` for nobody. */
 const [me, setMe] = createSignal<Me | null>();
@@ -12,6 +15,12 @@ const [server, setServer] = createSignal<Server>();
 /** Why the log-in covers the page: the session has ended, or is too old for a change of the account. */
 const [logInReason, setLogInReason] = createSignal<"ended" | "old">();
 export { logInReason, me, server };
+
+/** True if the browser offers passkeys here: it needs HTTPS, and a name in place of an IP address. */
+export const hasPasskeys = "PublicKeyCredential" in window && !/^\[|^[\d.]+$/.test(location.hostname);
+
+/** Under this address, the browser remembers who was logged in, for a start without a connection. */
+const lastLogIn = `${base}/api/me`;
 
 let renewed: Promise<void> | undefined;
 let renew = () => {};
@@ -24,6 +33,7 @@ export function hasSession(): boolean {
 /** Resolves when the user has logged in again. Throws `why` if the user does not want to. */
 export function newSession(reason: "ended" | "old", why?: Error): Promise<void> {
   setLogInReason(reason);
+  if (reason === "ended") void forget();
   renewed ??= new Promise((resolve, reject) => {
     renew = resolve;
     refuse = () => reject(why);
@@ -40,19 +50,34 @@ export function keepSession() {
 
 /** Finds out what this server is, and who is logged in. */
 export async function begin() {
-  const about = await call<Server>("GET", "/api/server");
-  setServer(about);
-  if (about.user) enter(await call<Me>("GET", "/api/me"));
-  else setMe(null);
+  const last: { about: Server; user: Me } | null = JSON.parse((await recall(lastLogIn)) ?? "null");
+  try {
+    const about = setServer(await call<Server>("GET", "/api/server"));
+    if (about.user !== last?.user.user) await forget();
+    if (about.user) enter(await call<Me>("GET", "/api/me"));
+    else setMe(null);
+  } catch (error) {
+    if (!last || (error as Problem).status !== 0) throw error;
+    setServer(last.about);
+    enter(last.user);
+  }
 }
 
 /** Logs in. Throws a `Problem` for a wrong name, password or code. */
-export async function logIn(user: string, password: string, code?: string) {
-  await call("POST", "/api/auth/login", { body: { user, password, code: code || undefined }, isLogIn: true });
+export function logIn(user: string, password: string, code?: string) {
+  return logInAt("/api/auth/login", { user, password, code: code || undefined });
+}
+
+export async function logInWithPasskey() {
+  await logInAt("/api/auth/login/passkey", { signature: await signWithPasskey() });
+}
+
+async function logInAt(path: string, body: object) {
+  await call("POST", path, { body, isLogIn: true });
   const own = await call<Me>("GET", "/api/me");
   // What the page shows belongs to the one who was logged in before.
   if (me() && me()?.user !== own.user) location.reload();
-  enter(own);
+  else enter(own);
 }
 
 /** Learns what has changed about the user. */
@@ -61,6 +86,7 @@ export async function loadMe() {
 }
 
 export async function logOut() {
+  await forget();
   await call("POST", "/api/auth/logout");
   disconnect();
   location.reload();
@@ -69,6 +95,7 @@ export async function logOut() {
 function enter(user: Me) {
   setCsrfToken(user.csrf_token ?? null);
   setMe(user);
+  remember(lastLogIn, JSON.stringify({ about: server(), user }));
   connect();
   setLogInReason(undefined);
   renewed = undefined;

@@ -1,10 +1,10 @@
 import { createSignal } from "solid-js";
-import { call } from "../api/call";
 import { Dialog, openDialog } from "../parts/dialog";
 import { PasswordField } from "../parts/field";
 import { Form } from "../parts/form";
 import { report } from "../parts/messages";
-import { ProofFields, proofOf } from "../session/proof";
+import { ProofFields, callWithProof } from "../session/proof";
+import { loadMe } from "../session/session";
 import { words } from "../words";
 
 const lengthMin = 8;
@@ -15,7 +15,7 @@ const texts = words({
     change: "Change",
     next: "New password",
     short: `At least ${lengthMin} characters. Three or four words are good.`,
-    devices: "Also remove all devices and app passwords",
+    devices: "Also remove all devices, app passwords and passkeys",
     save: "Change password",
     ended: "You stay logged in here, and are logged out in all other browsers.",
     changed: (devices: number) =>
@@ -26,7 +26,7 @@ const texts = words({
     change: "Ändern",
     next: "Neues Passwort",
     short: `Mindestens ${lengthMin} Zeichen. Drei oder vier Wörter sind gut.`,
-    devices: "Auch alle Geräte und App-Passwörter entfernen",
+    devices: "Auch alle Geräte, App-Passwörter und Passkeys entfernen",
     save: "Passwort ändern",
     ended: "Hier bleibst du angemeldet, in allen anderen Browsern wirst du abgemeldet.",
     changed: (devices) =>
@@ -55,7 +55,8 @@ function ChangePassword(props: { onClose: () => void; onChanged: () => void }) {
 
   async function change(field: (name: string) => string) {
     const body = { password: next(), end_devices: field("devices") === "on" };
-    const changed = await call<{ devices: number }>("PUT", "/api/v1/password", { body, ...proofOf(field) });
+    const changed = await callWithProof<{ devices: number }>("PUT", "/api/v1/password", field, body);
+    await loadMe();
     props.onClose();
     props.onChanged();
     report(texts().changed(changed.devices));

@@ -9,7 +9,7 @@ import { Dialog, openDialog } from "../parts/dialog";
 import { Field } from "../parts/field";
 import { Form } from "../parts/form";
 import { report } from "../parts/messages";
-import { ProofFields, proofOf } from "../session/proof";
+import { ProofFields, callWithProof } from "../session/proof";
 import { loadMe, me } from "../session/session";
 import { words } from "../words";
 import "./settings.css";
@@ -32,7 +32,7 @@ const texts = words({
     copy: "Copy all",
     copied: "Copied the codes",
     done: "Done",
-    off: "Your password is enough to log in again",
+    off: "You log in without a code again",
   },
   de: {
     title: "Mit Code anmelden",
@@ -49,7 +49,7 @@ const texts = words({
     copy: "Alle kopieren",
     copied: "Codes kopiert",
     done: "Fertig",
-    off: "Zum Anmelden reicht wieder dein Passwort",
+    off: "Du meldest dich wieder ohne Code an",
   },
 });
 
@@ -80,7 +80,7 @@ function action(isOn: boolean): string {
 
 function TurnOff(props: { onClose: () => void }) {
   async function end(field: (name: string) => string) {
-    await call("DELETE", "/api/auth/totp", proofOf(field));
+    await callWithProof("DELETE", "/api/auth/totp", field);
     await loadMe();
     props.onClose();
     report(texts().off);
@@ -100,7 +100,7 @@ function TurnOn(props: { onClose: () => void }) {
   const [codes, setCodes] = createSignal<string[]>();
 
   async function begin(field: (name: string) => string) {
-    setSecret(await call<Schemas["NewTotp"]>("POST", "/api/auth/totp", proofOf(field)));
+    setSecret(await callWithProof<Schemas["NewTotp"]>("POST", "/api/auth/totp", field));
   }
 
   async function confirm(field: (name: string) => string) {

@@ -1,11 +1,14 @@
-// The settings of the user, which count for all of their browsers and devices, apart from the language.
+// The settings of the user, which count for all of their browsers and devices.
 
 import { createSignal } from "solid-js";
 import { Card } from "../parts/card";
 import { Pick } from "../parts/pick";
+import { attempt } from "../parts/messages";
 import { me } from "../session/session";
-import { language, setLanguage, words } from "../words";
+import { language, words } from "../words";
+import { PasskeysCard } from "./passkeys";
 import { PasswordRow } from "./password";
+import { changePreferences, preferences, type Preferences } from "./preferences";
 import { SecondFactorRow } from "./second-factor";
 import { SessionsCard } from "./sessions";
 import { SpeedCard } from "./speed";
@@ -15,14 +18,24 @@ const texts = words({
     title: "Settings",
     account: (user: string) => `Account of ${user}`,
     accountNote: "How you log in",
-    page: "This browser",
+    page: "This app",
+    look: "Look",
+    system: "As the system",
+    light: "Light",
+    dark: "Dark",
+    keys: "Commands by single letters",
     language: "Language",
   },
   de: {
     title: "Einstellungen",
     account: (user) => `Konto von ${user}`,
     accountNote: "Wie du dich anmeldest",
-    page: "Dieser Browser",
+    page: "Diese App",
+    look: "Aussehen",
+    system: "Wie das System",
+    light: "Hell",
+    dark: "Dunkel",
+    keys: "Befehle mit einzelnen Buchstaben",
     language: "Sprache",
   },
 });
@@ -30,6 +43,8 @@ const texts = words({
 export default function SettingsPage() {
   /** Grows when all sessions but this one have ended. */
   const [ends, setEnds] = createSignal(0);
+  const change = (changed: Preferences) => attempt(() => changePreferences(changed));
+  const hasKeys = () => preferences().letter_keys !== false;
   return (
     <>
       <header class="head">
@@ -42,6 +57,7 @@ export default function SettingsPage() {
               <PasswordRow onChanged={() => setEnds(ends() + 1)} />
               <SecondFactorRow />
             </Card>
+            <PasskeysCard />
             <Card title={texts().page}>
               <li>
                 <span class="grow">{texts().language}</span>
@@ -52,7 +68,28 @@ export default function SettingsPage() {
                     ["en", "English"],
                     ["de", "Deutsch"],
                   ]}
-                  onPick={setLanguage}
+                  onPick={(language) => change({ language })}
+                />
+              </li>
+              <li>
+                <span class="grow">{texts().look}</span>
+                <Pick
+                  label={texts().look}
+                  value={preferences().look ?? "system"}
+                  options={(["system", "light", "dark"] as const).map(
+                    (look) => [look, texts()[look]] as const,
+                  )}
+                  onPick={(look) => change({ look })}
+                />
+              </li>
+              <li>
+                <span class="grow">{texts().keys}</span>
+                <button
+                  class="switch"
+                  role="switch"
+                  aria-checked={hasKeys()}
+                  aria-label={texts().keys}
+                  onClick={() => change({ letter_keys: !hasKeys() })}
                 />
               </li>
             </Card>
