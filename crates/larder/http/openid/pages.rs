@@ -64,7 +64,7 @@ enum Stage {
 /// The user whose identity it becomes.
 enum Owner {
     /// A user who has sent the password.
-    Known(Caller),
+    Known(Box<Caller>),
     /// A new user with this name.
     New(String),
 }
@@ -155,7 +155,7 @@ async fn link(
         None => match pages.auth.log_in(form::log_in(&sent), &head.headers, client.address).await {
             Ok(caller) => {
                 let sender = described(client.address, &head.headers);
-                Owner::Known(Caller { client: Some(sender), ..caller })
+                Owner::Known(Box::new(Caller { client: Some(sender), ..caller }))
             }
             Err(refusal) => {
                 let ask = |problem| pages.ask_for_user(StatusCode::FORBIDDEN, &identity, problem);
