@@ -2,8 +2,8 @@
 //! of its page. The app itself is in `ui/`; building Larder needs no Node.
 
 /// The first steps of the addresses at which the app shows a page. `ui/src/app.tsx` has the pages.
-pub const PAGES: [&str; 9] =
-    ["deleted", "devices", "links", "p", "recent", "search", "server", "settings", "starred"];
+pub const PAGES: [&str; 10] =
+    ["deleted", "devices", "links", "p", "phone", "recent", "search", "server", "settings", "starred"];
 
 /// The content security policy of the page. It allows what comes from this server only, and no inline code.
 /// Solid writes its templates as HTML, which the policy `default` of `ui/src/trusted-types.ts` allows.
@@ -15,6 +15,8 @@ pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self
 
 /// The policy of the worker that reads PDF files. It decodes scans with WebAssembly, and can reach nothing.
 const PDF_POLICY: &str = "default-src 'none'; script-src 'wasm-unsafe-eval'";
+/// The policy of the service worker, which requests the files of the app.
+const WORKER_POLICY: &str = "default-src 'none'; connect-src 'self'";
 
 /// The built files by their paths.
 static FILES: &[(&str, &[u8])] = &include!(concat!(env!("OUT_DIR"), "/files.rs"));
@@ -46,7 +48,10 @@ pub fn asset(path: &str) -> Option<Asset> {
         "woff2" => "font/woff2",
         _ => return None,
     };
-    let policy = path.starts_with("assets/pdf.worker").then_some(PDF_POLICY);
+    let policy = match path {
+        "service-worker.js" => Some(WORKER_POLICY),
+        _ => path.starts_with("assets/pdf.worker").then_some(PDF_POLICY),
+    };
     Some(Asset { bytes, media, is_immutable: path.starts_with("assets/"), policy })
 }
 

@@ -84,6 +84,10 @@ pub fn router(shown: PagesState) -> Router {
         .route("/", get(app).options(options))
         .route("/assets/{name}", get(asset))
         .route("/icon.svg", get(asset))
+        .route("/icon-192.png", get(asset))
+        .route("/icon-512.png", get(asset))
+        .route("/manifest.webmanifest", get(asset))
+        .route("/service-worker.js", get(asset))
         .route("/healthz", get(health))
         // Browsers ask for an icon with the first page.
         .route("/favicon.ico", get(StatusCode::NO_CONTENT))

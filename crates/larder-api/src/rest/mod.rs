@@ -49,7 +49,7 @@ pub(crate) use jobs::Jobs;
 pub use call::REPLACES;
 pub use files::archives::ChosenFiles;
 pub use files::past::requested_state;
-pub use lookup::carries_files;
+pub use lookup::{carries_files, takes_password};
 pub use people::identities::PROVIDER_LOG_IN;
 pub use people::sessions::LogIn;
 pub use transfers::FileProgress;

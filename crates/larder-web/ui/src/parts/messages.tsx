@@ -15,6 +15,7 @@ const texts = words({
     cancel: "Cancel",
     close: "Close",
     offline: "The server cannot be reached.",
+    later: "Try it again when the connection is back.",
   },
   de: {
     undo: "Rückgängig",
@@ -22,6 +23,7 @@ const texts = words({
     cancel: "Abbrechen",
     close: "Schließen",
     offline: "Der Server ist nicht erreichbar.",
+    later: "Versuche es noch einmal, wenn die Verbindung zurück ist.",
   },
 });
 
@@ -57,7 +59,7 @@ export function endProgress() {
 export function reportProblem(error: unknown) {
   const isLost = error instanceof Problem && error.status === 0;
   const text = isLost ? texts().offline : (error as Error).message;
-  const hint = error instanceof Problem ? error.hint : undefined;
+  const hint = isLost ? texts().later : (error as Partial<Problem>).hint;
   show({ text, hint, isProblem: true });
 }
 
