@@ -14,7 +14,7 @@ macro_rules! policy {
     ($rest:literal) => {
         HeaderValue::from_static(concat!(
             "default-src 'none'; base-uri 'none'; frame-ancestors 'none'; ",
-            "style-src 'sha256-S6Tk4PlN9q4Zs8DxTTJat+Mou5Wi7BOa2U86YNiQsa8='; ",
+            "style-src 'sha256-6sMalLKrHnsIvAZnUi9lQm+zVaTq/E/65o9UFlIqYGA='; ",
             $rest
         ))
     };
@@ -27,6 +27,9 @@ pub(crate) const SANDBOXED: HeaderValue = policy!("form-action 'none'; sandbox a
 /// The policy of all other pages, whose forms can be sent to this server only. They are not sandboxed:
 /// browsers would send forms, and follow links, without the cookies of this server.
 pub const PAGE_POLICY: HeaderValue = policy!("form-action 'self'");
+
+/// The same for the page of a shared folder, which may show thumbnails.
+pub(crate) const GALLERY_POLICY: HeaderValue = policy!("form-action 'self'; img-src 'self'");
 
 /// Returns a page up to its content, which ends with `</main></body></html>`. `class` is `narrow` for a page
 /// of text and forms, and empty for one with a list.
@@ -49,7 +52,7 @@ mod tests {
     #[test]
     fn pages_may_use_their_own_style() {
         let hash = STANDARD.encode(Sha256::digest(STYLE));
-        for policy in [SANDBOXED, PAGE_POLICY] {
+        for policy in [SANDBOXED, PAGE_POLICY, GALLERY_POLICY] {
             let policy = policy.to_str().expect("the header is text").to_owned();
             assert!(policy.contains(&format!("style-src 'sha256-{hash}';")), "{hash} is not in {policy}");
         }

@@ -4,6 +4,7 @@
 use crate::body::{Batches, Body};
 use crate::browser::page;
 use crate::call::DavCall;
+use crate::methods::get::media_type;
 use crate::path::ParsedUrl;
 use crate::walk::{BATCH_BYTES, ENTRIES_PER_BATCH_MAX, Walk, WalkStep};
 use crate::xml_writer::escape;
@@ -17,6 +18,9 @@ use std::sync::Arc;
 
 const EMPTY: &str = "<tr><td>This folder is empty.</td></tr>\n";
 const TAIL: &str = "</tbody></table></main></body></html>\n";
+/// The media types of which each server makes thumbnails.
+const PICTURES: [&str; 4] = ["image/jpeg", "image/png", "image/webp", "image/gif"];
+
 /// The people who see a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
@@ -24,6 +28,8 @@ pub(crate) enum Audience {
     Members,
     /// People without an account.
     Strangers,
+    /// Such people, for whom pictures are shown as a wall of thumbnails.
+    Gallery,
 }
 
 /// Returns the page of `folder`, or of the list of projects for `None`.
@@ -110,7 +116,7 @@ pub(crate) fn place_of(
     let place = match states.of(drive, head)? {
         LocalState::OnlineOnly => "Online-only",
         LocalState::Partial => "Partly at the server",
-        _ if audience == Audience::Strangers => "",
+        _ if audience != Audience::Members => "",
         _ => "At the server",
     };
     let devices = if audience == Audience::Members { drive.held_by(file)? } else { Vec::new() };
@@ -158,6 +164,15 @@ fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, about: [&str; 3]) {
     out.extend_from_slice(cells.as_bytes());
 }
 
+/// Writes a picture with its encoded address. The style puts these rows side by side, after the others.
+fn write_picture(out: &mut Vec<u8>, href: &[u8], name: &str) {
+    let href = String::from_utf8_lossy(href);
+    let name = escape(name);
+    let picture = format!("<img src=\"{href}?thumb=256\" alt=\"\" loading=\"lazy\">");
+    let row = format!("<tr class=\"p\"><td><a href=\"{href}\">{picture}{name}</a></td></tr>\n");
+    out.extend_from_slice(row.as_bytes());
+}
+
 /// Returns a time to the minute.
 fn minute(time: Timestamp) -> String {
     let mut text = Vec::with_capacity(20);
@@ -195,7 +210,13 @@ impl Batches for Page {
                     href.extend_from_slice(slash.as_bytes());
                     let name = format!("{}{slash}", name.to_string_lossy());
                     let place = place_of(&self.drive, &self.states, &node, self.audience)?;
-                    write_row(&mut out, &href, &name, [&place, &size, &minute(node.mtime)]);
+                    // A file that only devices have gets no thumbnail.
+                    let is_here = self.audience == Audience::Gallery && node.is_file() && place.is_empty();
+                    if is_here && PICTURES.contains(&media_type(&name)) {
+                        write_picture(&mut out, &href, &name);
+                    } else {
+                        write_row(&mut out, &href, &name, [&place, &size, &minute(node.mtime)]);
+                    }
                     self.is_empty = false;
                 }
                 WalkStep::Hidden => {}

@@ -13,7 +13,7 @@ pub use received::{DropFolder, FilePublisher};
 use crate::archive;
 use crate::body::Body;
 use crate::browser;
-use crate::browser::page::PAGE_POLICY;
+use crate::browser::page::{GALLERY_POLICY, PAGE_POLICY};
 use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::methods::listing::{self, Audience};
@@ -58,6 +58,8 @@ pub struct SharedNode {
     pub about: String,
     /// True if people can add files to the folder, with a form.
     pub takes_files: bool,
+    /// True if the page of a folder shows thumbnails.
+    pub shows_pictures: bool,
 }
 
 /// What the page of a link says beside the files.
@@ -66,6 +68,7 @@ struct PageTexts {
     about: String,
     /// HTML of a form, or nothing.
     form: &'static str,
+    audience: Audience,
 }
 
 /// Serves what share links open. Clones share all state.
@@ -119,7 +122,8 @@ impl ShareService {
         let is_archive = head.uri.query() == Some(ARCHIVE);
         let node = shared.node.clone();
         let form = if shared.takes_files { FORM } else { "" };
-        let texts = PageTexts { name: shared.name.clone(), about: shared.about.clone(), form };
+        let audience = if shared.shows_pictures { Audience::Gallery } else { Audience::Strangers };
+        let texts = PageTexts { name: shared.name.clone(), about: shared.about.clone(), form, audience };
         let call = self.call(head, shared)?;
         if !matches!(call.method(), &Method::GET | &Method::HEAD) {
             let allowed = HeaderValue::from_static("GET, HEAD");
@@ -161,9 +165,9 @@ impl ShareService {
         let commands = format!("<a class=\"cta\" href=\"?{ARCHIVE}\">Download all</a>{form}");
         let page = || {
             let head = listing::head(&name.to_string_lossy(), &above, &about, &commands);
-            listing::entries(call, &found.node, head, Audience::Strangers)
+            listing::entries(call, &found.node, head, texts.audience)
         };
-        Ok(listing::answer(call, PAGE_POLICY, page))
+        Ok(listing::answer(call, GALLERY_POLICY, page))
     }
 
     /// Returns the call of a request about `shared`.

@@ -29,6 +29,7 @@ pub(crate) fn share(server: &Server, node: &Node) -> Server {
             account_check: AccountCheck::default(),
             about: "<ann>".to_owned(),
             takes_files: false,
+            shows_pictures: true,
         };
         async move { service.show(request.into_parts().0, shared).await }
     })

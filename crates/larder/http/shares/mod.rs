@@ -140,7 +140,20 @@ impl Shares {
         let base = BasePath::of(request.extensions()).to_owned();
         let takes_files = link.kind.takes_files() && !is_full;
         let about = about(&link);
-        let shared = SharedNode { id, secret, drive, node, name, base, account_check, about, takes_files };
+        // Each thumbnail would count as a download.
+        let shows_pictures = link.downloads_left.is_none();
+        let shared = SharedNode {
+            id,
+            secret,
+            drive,
+            node,
+            name,
+            base,
+            account_check,
+            about,
+            takes_files,
+            shows_pictures,
+        };
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if !link.kind.takes_files() || (link.kind.shows() && is_read) {
             return self.show(request, shared, &link, client.address).await;
