@@ -6,7 +6,9 @@ use crate::http::proxy::public_url::note_on_name;
 use larder_core::Result;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
+use std::process::{Command, Stdio};
 
 /// Facts about a process that is ready.
 #[derive(Debug, Default)]
@@ -38,7 +40,8 @@ pub struct Ready {
 }
 
 impl Ready {
-    /// Prints the facts, notifies systemd, and detaches a background process from its parent.
+    /// Prints the facts, notifies systemd, and detaches a background process from its parent. The first
+    /// start of a server at a desktop also opens the web app.
     ///
     /// # Errors
     /// Errors from opening the log of a background process.
@@ -51,6 +54,9 @@ impl Ready {
         // The reader of the output may close it early, as `head` does; the process goes on.
         let _ = std::io::stdout().write_all(format!("{}\n", lines.join("\n")).as_bytes());
         sd_notify::ready(&self.status());
+        if let Some(app) = self.app().filter(|_| self.password.is_some() && !as_json && is_at_desktop()) {
+            open_in_browser(&format!("{app}/"));
+        }
         if background::is_child() {
             background::detach_from_parent(&self.data.join("larder.log"))
         } else {
@@ -168,6 +174,24 @@ impl Ready {
         let mounted = self.mount.as_ref().map(|dir| format!("mounted at {}", dir.display()));
         [served, mounted].into_iter().flatten().collect::<Vec<_>>().join("; ")
     }
+}
+
+/// Returns true if a person has started this process in a terminal of their own desktop. Under sudo, the
+/// browser would run as root.
+#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+fn is_at_desktop() -> bool {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let has_screen = is_set("DISPLAY") || is_set("WAYLAND_DISPLAY");
+    has_screen && !is_set("SSH_CONNECTION") && !is_set("SUDO_USER") && std::io::stdout().is_terminal()
+}
+
+/// Opens an address in the browser of the desktop, which outlives Ctrl-C here. The address is printed, too,
+/// so a failure does no harm.
+fn open_in_browser(url: &str) {
+    // xdg-open may last as long as the browser, so the shell leaves it behind.
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "xdg-open \"$0\" &", url]).process_group(0);
+    let _ = shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
 }
 
 #[cfg(test)]

@@ -2,13 +2,16 @@
 //! an ambiguous length.
 
 use crate::support::server::{LARDER, LineProcess, Place};
-use crate::support::{http, lacking, process, skip};
+use crate::support::{http, lacking, process, skip, within};
 use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::log::{LogParts, LogSettings, LogStore};
 use larder_testkit::Random;
+use std::fs::Permissions;
 use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 #[test]
 fn status_shows_what_runs() {
@@ -323,4 +326,38 @@ fn long_work_shows_a_bar_on_a_terminal() {
     let piped = place.run(&["scrub"], 120).ok();
     assert!(!piped.stderr.contains("Scrubbing"), "{piped}");
     assert!(server.stop().success());
+}
+
+#[test]
+fn only_the_first_start_at_a_desktop_opens_the_browser() {
+    if let Some(why) = lacking(false, &["script"]) {
+        return skip(&why);
+    }
+    let [first, piped, remote] = [Place::new(), Place::new(), Place::new()];
+    let browser = first.path("xdg-open");
+    let opened = first.path("opened");
+    let text = format!("#!/bin/sh\necho \"$1\" >> '{}'\n", opened.display());
+    std::fs::write(&browser, text).expect("the script is written");
+    std::fs::set_permissions(&browser, Permissions::from_mode(0o755)).expect("the mode is set");
+    // Starts a server, and returns the address that it prints for browsers.
+    let start = |place: &Place, has_terminal: bool, ssh: &str| {
+        let mut up = place.command(&["up", "--no-mount", "--listen", "127.0.0.1:0"]);
+        up.env_remove("LARDER_ADMIN_PASSWORD").env_remove("SUDO_USER").env("SSH_CONNECTION", ssh);
+        up.env("DISPLAY", ":99").env("PATH", format!("{}:/usr/bin:/bin", first.path("").display()));
+        let mut up = if has_terminal { process::on_terminal(&up) } else { up };
+        let server = LineProcess::start(&mut up);
+        let lines: Vec<String> = std::iter::repeat_with(|| server.line(60))
+            .take_while(|line| !line.starts_with("Ready"))
+            .collect();
+        super::background::end(place);
+        server.ended();
+        lines.iter().find_map(|line| line.strip_prefix("Browser")).expect("it is printed").trim().to_owned()
+    };
+    start(&piped, false, "");
+    start(&piped, true, "");
+    start(&remote, true, "192.0.2.1 50000 192.0.2.2 22");
+    let address = start(&first, true, "");
+    let read = || std::fs::read_to_string(&opened).unwrap_or_default();
+    assert!(within(Duration::from_secs(60), || read().contains(&address)), "{address} is not opened");
+    assert_eq!(read(), format!("{address}\n"));
 }

@@ -91,6 +91,8 @@ pub fn on_terminal(command: &Command) -> Command {
     let parts: Vec<String> = parts.map(|part| format!("'{}'", part.display())).collect();
     let mut script = Command::new("script");
     script.args(["-qec", &parts.join(" "), "/dev/null"]).env("TERM", "xterm");
+    // A first start would open the browser of the developer.
+    script.env_remove("DISPLAY").env_remove("WAYLAND_DISPLAY");
     for (name, value) in command.get_envs() {
         match value {
             Some(value) => script.env(name, value),
