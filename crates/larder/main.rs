@@ -12,6 +12,7 @@ mod config;
 mod control;
 mod daemon;
 mod drive;
+mod health;
 mod http;
 mod metrics;
 mod random;

@@ -42,6 +42,7 @@ pub use rest::{
     carries_files, messages, requested_state,
 };
 pub use user_limits::{UserLimiter, UserLimits};
+pub use values::health::{ActivitySample, HealthReport, HealthSource, HealthWarning, ScrubSummary};
 
 use bytes::Bytes;
 use credentials::AcceptedCredentials;
@@ -85,6 +86,8 @@ pub struct ApiSettings {
     pub budget: MemoryBudget,
     /// The bandwidth limits of users; `None` if the program enforces none.
     pub user_limiter: Option<UserLimiter>,
+    /// The health of the server; `None` if the program does not watch it.
+    pub health: Option<HealthSource>,
 }
 
 impl ApiSettings {
@@ -97,6 +100,7 @@ impl ApiSettings {
             heartbeat: HEARTBEAT,
             budget: MemoryBudget::default(),
             user_limiter: None,
+            health: None,
         }
     }
 }

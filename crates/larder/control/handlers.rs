@@ -11,6 +11,7 @@ use crate::bandwidth::limiter::Limiter;
 use crate::config::options::MountPolicy;
 use crate::drive::mounts::Mounts;
 use crate::drive::open_drive::OpenDrive;
+use crate::health;
 use crate::http::tls::Tls;
 use crate::metrics::Metrics;
 use larder_core::{DrivePath, Error, Result};
@@ -156,7 +157,14 @@ impl Operator {
             }
             StoreRequest::Scrub { rate } => {
                 let rate = store::scrub_rate(rate.as_deref())?;
-                encoded(jobs.scrub(rate, progress).map(|found| ScrubAnswer::new(&self.opened, found)))
+                let found = jobs.scrub(rate, progress)?;
+                // The answer is needed most if the disk is too full or too damaged for a commit.
+                if self.opened.sync().is_none()
+                    && let Err(error) = health::record_scrub(self.drive(), &found)
+                {
+                    tracing::warn!(%error, "result of the scrub not recorded");
+                }
+                encoded(Ok(ScrubAnswer::new(&self.opened, found)))
             }
             StoreRequest::Rebuild { accept_loss } => {
                 encoded(jobs.rebuild(accept_loss, progress).map(RebuildAnswer::from))

@@ -6,6 +6,7 @@ use crate::bandwidth::limit_table::LimitTable;
 use crate::bandwidth::limiter::Limiter;
 use crate::bandwidth::user_limits::user_limiter;
 use crate::config::server::ServerSettings;
+use crate::health::Health;
 use crate::http::auth::basic::Auth;
 use crate::http::auth::rates::RequestRates;
 use crate::http::browser::{Hosts, RequestGuard};
@@ -22,7 +23,7 @@ use crate::http::tls::acme::{self, Renewal};
 use crate::http::tls::{CertificateSource, Tls, self_signed};
 use crate::metrics::Metrics;
 use axum::Router;
-use larder_api::Api;
+use larder_api::{Api, ApiSettings, HealthSource};
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::DavService;
 use larder_gate::MemoryBudget;
@@ -55,6 +56,8 @@ pub struct HttpServer {
     pub counts: Arc<HttpCounts>,
     /// The metrics of the process, with those of this server.
     pub metrics: Arc<Metrics>,
+    /// Watches whether the server is well.
+    pub health: Arc<Health>,
     /// The password that was generated for the first user.
     pub password: Option<String>,
 }
@@ -116,7 +119,9 @@ impl HttpServer {
             ..larder_dav::DavSettings::home(uid, gid, random)
         };
         let user_limiter = Some(user_limiter(limiter.clone(), team.clone()));
-        let api = larder_api::ApiSettings { budget, user_limiter, ..larder_api::ApiSettings::new(random) };
+        let health = Arc::new(Health::new(metrics.opened.clone(), counts.clone(), tls.clone()));
+        let api =
+            ApiSettings { budget, user_limiter, health: Some(source(&health)), ..ApiSettings::new(random) };
         let guard = Arc::new(guard(http, address, tls.is_some()));
         let shown = metrics.clone();
         let shown = PagesState::new(auth.clone(), Arc::new(move |usage| shown.text(usage)));
@@ -143,7 +148,7 @@ impl HttpServer {
             counts: counts.clone(),
         };
         let renewal = renewal(http, tls.as_ref(), metrics.opened.data());
-        Ok(Self { url, listener, tls, renewal, web, limiter, counts, metrics, password })
+        Ok(Self { url, listener, tls, renewal, web, limiter, counts, metrics, health, password })
     }
 }
 
@@ -163,6 +168,12 @@ impl ThumbnailCipher for TeamCipher {
 /// Returns the thumbnails in a data directory.
 fn thumbnails(team: &Arc<Team>, data: &Path) -> Arc<Thumbnails> {
     Arc::new(Thumbnails::new(data.join("thumbnails"), Box::new(TeamCipher(team.clone()))))
+}
+
+/// Returns what tells the API about the health of a server.
+fn source(health: &Arc<Health>) -> HealthSource {
+    let health = health.clone();
+    HealthSource::new(move || health.report())
 }
 
 /// Returns the pages of log-ins with an OpenID provider, if there is one.

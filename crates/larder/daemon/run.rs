@@ -200,9 +200,10 @@ impl Tasks {
             others.push(tokio::spawn(watchdog(period, operator)));
         }
         let listening = http_server.map(|http_server| {
-            let HttpServer { listener, tls, renewal, web, limiter, counts, .. } = http_server;
+            let HttpServer { listener, tls, renewal, web, limiter, counts, health, .. } = http_server;
             let accounts = limiter.accounts().clone();
             others.push(tokio::spawn(limiter.run()));
+            others.push(tokio::spawn(health.run()));
             others.extend(renewal.map(|renewal| tokio::spawn(renewal.run())));
             tokio::spawn(HttpListener { listener, tls, web, accounts, counts }.run(stopped))
         });

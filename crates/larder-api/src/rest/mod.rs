@@ -8,7 +8,7 @@
 //!   body while it arrives get what is in `streamed`. `append_locks` says which request appends to an upload.
 //! - `create`, `change` and `page` do what many handlers need: create something once, change what the client
 //!   has read, and return a list in pages. `words` lists the words in JSON values.
-//! - `server` describes the server to strangers.
+//! - `server` describes the server to strangers, and its health to admins.
 //! - `messages` lists the types that devices and commands use, too.
 //! - `openapi` and `docs_page` describe the endpoints, with the forms of `parameters`. `known_query` refuses
 //!   others.

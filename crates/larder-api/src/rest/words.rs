@@ -5,7 +5,7 @@ use larder_core::Role;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
+use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, SchemaType, Type};
 
 /// Reads a word of an answer. One that this release does not know counts as the default.
 pub(super) fn known<'de, D, T>(from: D) -> Result<T, D::Error>
@@ -40,6 +40,24 @@ pub(super) fn server_role() -> ObjectBuilder {
 /// Roles on the server, or `null` for none.
 pub(super) fn server_role_or_null() -> ObjectBuilder {
     one_of_or_null(&["admin", "user"])
+}
+
+/// A list of warnings about the health of a server.
+pub(super) fn warnings() -> ArrayBuilder {
+    let about = "What an admin has to deal with, the most urgent first. It is empty if all is well.";
+    ArrayBuilder::new().items(warning()).description(Some(about))
+}
+
+fn warning() -> ObjectBuilder {
+    one_of(&[
+        "missing_segments",
+        "damaged_files",
+        "incomplete_scrub",
+        "not_stored",
+        "low_space",
+        "certificate_ends",
+        "few_open_files",
+    ])
 }
 
 /// States of an account.
@@ -103,6 +121,7 @@ pub(super) fn one_of_or_null(words: &[&str]) -> ObjectBuilder {
 mod tests {
     use super::*;
     use crate::rest::sync::schedules::ScheduleType;
+    use crate::values::health::HealthWarning::*;
     use larder_policy::schedule::ShortMonth;
     use larder_team::{AccountState, Resolution, Scopes, ServerRole, ServerTask, ShareKind, TokenKind};
     use serde::Serialize;
@@ -123,6 +142,8 @@ mod tests {
         check(server_role(), &[ServerRole::Admin, ServerRole::User]);
         check(server_role_or_null(), &[Some(ServerRole::Admin), Some(ServerRole::User), None]);
         check(state(), &[AccountState::Active, AccountState::Disabled, AccountState::Leaving]);
+        let of_data = [MissingSegments, DamagedFiles, IncompleteScrub, NotStored];
+        check(warning(), &[&of_data[..], &[LowSpace, CertificateEnds, FewOpenFiles]].concat());
         check(scopes(), &[Scopes::Read, Scopes::Write, Scopes::Admin]);
         check(kind(), &[TokenKind::Device, TokenKind::App]);
         let shares = [ShareKind::Read, ShareKind::Upload, ShareKind::Both];

@@ -2,4 +2,5 @@
 
 pub(crate) mod author;
 pub(crate) mod entry;
+pub(crate) mod health;
 pub(crate) mod time;

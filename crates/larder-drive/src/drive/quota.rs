@@ -189,7 +189,7 @@ impl Drive {
     ///
     /// # Errors
     /// Returns errors of the catalog, and of statvfs(3) on the data directory.
-    pub(crate) fn free_bytes(&self) -> Result<u64> {
+    pub fn free_bytes(&self) -> Result<u64> {
         match self.chunks().available_bytes()? {
             Some(available_bytes) => Ok(available_bytes),
             None => Ok(MEMORY_BYTES.saturating_sub(self.catalog().counts()?.allocated_bytes)),

@@ -29,6 +29,9 @@ pub mod settings {
     /// Digests of the settings with which a server was started last, by their names, in JSON.
     pub const STARTED_WITH: &[u8] = b"started-with";
 
+    /// What the last scrub of a server found, in JSON.
+    pub const LAST_SCRUB: &[u8] = b"last-scrub";
+
     /// Returns the key of the last range of ids that a device was granted, in decimal.
     pub fn range_of(device: &str) -> Vec<u8> {
         format!("range-of-{device}").into_bytes()

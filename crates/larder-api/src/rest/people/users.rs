@@ -25,6 +25,8 @@ pub(crate) struct Me {
     quota: Option<u64>,
     /// The bytes in these projects; null for credentials that open one project only.
     used: Option<u64>,
+    /// The space as the user can fill it; null for credentials that open one project only.
+    storage: Option<UserStorage>,
     #[schema(schema_with = words::scopes)]
     scopes: Scopes,
     /// True if the user needs a code of an authenticator app to log in.
@@ -32,6 +34,15 @@ pub(crate) struct Me {
     /// The CSRF token, which pages send in the header `X-CSRF-Token` with each change; null without a
     /// session.
     csrf_token: Option<String>,
+}
+
+/// The space of a user: in the projects that count against their quota, or, without one, in all of theirs.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct UserStorage {
+    /// The bytes of the files.
+    used: u64,
+    /// These, and the bytes that the quotas and the disk leave.
+    total: u64,
 }
 
 /// A user of the server.
@@ -161,7 +172,12 @@ pub(crate) fn me(call: &ApiCall) -> Outcome {
     // Credentials for one project say nothing about the others.
     let quota = quota_bytes.filter(|_| by.only.is_none());
     let used = by.only.is_none().then(|| call.team.used_by(&name)).transpose()?;
-    Ok(Reply::ok(&Me { user: name, server_role, quota, used, scopes: by.scopes, totp, csrf_token }))
+    let space = by.only.is_none().then(|| call.team.space_of(by)).transpose()?;
+    let storage = space.map(|space| UserStorage {
+        used: space.used_bytes,
+        total: space.used_bytes.saturating_add(space.available_bytes),
+    });
+    Ok(Reply::ok(&Me { user: name, server_role, quota, used, storage, scopes: by.scopes, totp, csrf_token }))
 }
 
 /// Changes the password of the caller's user.

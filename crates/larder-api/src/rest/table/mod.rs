@@ -55,6 +55,9 @@ const OTHERS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/server", Open, server::describe)
         .about("Returns what this server is, and how people log in.")
         .returns::<server::ServerDescription>(200),
+    Endpoint::new("GET", "/api/server/status", Admin, server::status)
+        .about("Returns whether the server is well, its space, and what it did during the last day.")
+        .returns::<server::ServerStatus>(200),
     Endpoint::new("GET", "/api/me", User, users::me)
         .about("Returns who is logged in.")
         .returns::<users::Me>(200),

@@ -37,10 +37,11 @@ const READ_FILES: Row = [401, 0, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
 const WRITE_FILES: Row = [401, 403, 0, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 
 /// The endpoints. Members leave in the last row.
-const EXPECTED: [(&str, Row); 109] = [
+const EXPECTED: [(&str, Row); 110] = [
     ("GET /api/openapi.json", OPEN),
     ("GET /api/docs", OPEN),
     ("GET /api/server", OPEN),
+    ("GET /api/server/status", ADMIN),
     ("GET /api/me", READ),
     ("POST /api/auth/login", PASSWORD),
     ("POST /api/auth/logout", OWN),

@@ -31,9 +31,9 @@ fn other_times(value: &Value) -> Vec<&Value> {
     if number.is_some_and(is_time) { vec![value] } else { Vec::new() }
 }
 
-/// Answers without times: the description itself, and the limits that only a running server has.
-const WITHOUT_TIMES: [&str; 4] =
-    ["/api/openapi.json", "/api/people", "/api/server", "/api/sync/bandwidth/limit"];
+/// Answers without times: the description itself, and the limits and the status that only a running server has.
+const WITHOUT_TIMES: [&str; 5] =
+    ["/api/openapi.json", "/api/people", "/api/server", "/api/server/status", "/api/sync/bandwidth/limit"];
 
 /// Sends a request that must succeed, and checks its answer.
 #[track_caller]

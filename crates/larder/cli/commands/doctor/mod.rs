@@ -19,17 +19,13 @@ use crate::control::server::{connect, socket_path};
 use crate::control::status::StatusAnswer;
 use crate::drive::mount_table;
 use crate::drive::open_drive::OpenDrive;
+use crate::health::{FREE_MIN_BYTES, OPEN_FILES_MIN, open_files_max};
 use clap::Args;
 use larder_core::{ErrorKind, Result};
 use serde::Serialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-
-/// Limit on open files below which a busy server may run out of them.
-const OPEN_FILES_MIN: u64 = 4096;
-/// Free space below which a store soon refuses writes.
-const FREE_MIN_BYTES: u64 = 1 << 30;
 
 /// Find problems that keep Larder from working on this machine
 #[derive(Args, Debug)]
@@ -264,7 +260,7 @@ fn status(settings: &StoreSettings) -> Option<StatusAnswer> {
 }
 
 fn open_files() -> Finding {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
+    let limit = open_files_max();
     let well = limit >= OPEN_FILES_MIN;
     let advice = if well { "" } else { ": raise it with `ulimit -n 65536` or LimitNOFILE=" };
     Finding { about: "open files", well, what: format!("at most {limit}{advice}") }
