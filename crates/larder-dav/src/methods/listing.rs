@@ -4,7 +4,6 @@
 use crate::body::{Batches, Body};
 use crate::browser::page;
 use crate::call::DavCall;
-use crate::methods::get::media_type;
 use crate::path::ParsedUrl;
 use crate::walk::{BATCH_BYTES, ENTRIES_PER_BATCH_MAX, Walk, WalkStep};
 use crate::xml_writer::escape;
@@ -18,8 +17,8 @@ use std::sync::Arc;
 
 const EMPTY: &str = "<tr><td>This folder is empty.</td></tr>\n";
 const TAIL: &str = "</tbody></table></main></body></html>\n";
-/// The media types of which each server makes thumbnails.
-const PICTURES: [&str; 4] = ["image/jpeg", "image/png", "image/webp", "image/gif"];
+/// The extensions of the files of which each server makes thumbnails.
+const PICTURES: [&str; 5] = [".jpg", ".jpeg", ".png", ".webp", ".gif"];
 
 /// The people who see a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,7 +211,7 @@ impl Batches for Page {
                     let place = place_of(&self.drive, &self.states, &node, self.audience)?;
                     // A file that only devices have gets no thumbnail.
                     let is_here = self.audience == Audience::Gallery && node.is_file() && place.is_empty();
-                    if is_here && PICTURES.contains(&media_type(&name)) {
+                    if is_here && PICTURES.iter().any(|end| name.to_ascii_lowercase().ends_with(end)) {
                         write_picture(&mut out, &href, &name);
                     } else {
                         write_row(&mut out, &href, &name, [&place, &size, &minute(node.mtime)]);

@@ -135,24 +135,18 @@ impl Shares {
             lane.call(note).await?;
         }
         let OpenShare { drive, node, name, is_full } = opened;
-        let id = link.id.clone();
-        let secret = Name::new(&secret)?;
-        let base = BasePath::of(request.extensions()).to_owned();
-        let takes_files = link.kind.takes_files() && !is_full;
-        let about = about(&link);
-        // Each thumbnail would count as a download.
-        let shows_pictures = link.downloads_left.is_none();
         let shared = SharedNode {
-            id,
-            secret,
+            id: link.id.clone(),
+            secret: Name::new(&secret)?,
             drive,
             node,
             name,
-            base,
+            base: BasePath::of(request.extensions()).to_owned(),
             account_check,
-            about,
-            takes_files,
-            shows_pictures,
+            about: about(&link),
+            takes_files: link.kind.takes_files() && !is_full,
+            // Each thumbnail would count as a download.
+            shows_pictures: link.downloads_left.is_none(),
         };
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if !link.kind.takes_files() || (link.kind.shows() && is_read) {
