@@ -170,7 +170,7 @@ fn thumbnails(team: &Arc<Team>, data: &Path) -> Arc<Thumbnails> {
     Arc::new(Thumbnails::new(data.join("thumbnails"), Box::new(TeamCipher(team.clone()))))
 }
 
-/// Returns what tells the API about the health of a server.
+/// Returns the source from which the API gets the health of a server.
 fn source(health: &Arc<Health>) -> HealthSource {
     let health = health.clone();
     HealthSource::new(move || health.report())

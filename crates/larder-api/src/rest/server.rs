@@ -96,7 +96,7 @@ pub(crate) fn describe(call: &ApiCall) -> Outcome {
     }))
 }
 
-/// Says whether the server is well.
+/// Returns the health of the server.
 pub(crate) fn status(call: &ApiCall) -> Outcome {
     let source = call.api.as_ref().and_then(|api| api.0.settings.health.as_ref());
     let source = source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;

@@ -31,7 +31,7 @@ fn other_times(value: &Value) -> Vec<&Value> {
     if number.is_some_and(is_time) { vec![value] } else { Vec::new() }
 }
 
-/// Answers without times: the description itself, and the limits and the status that only a running server has.
+/// Answers without times: the description itself, and what only a running server has.
 const WITHOUT_TIMES: [&str; 5] =
     ["/api/openapi.json", "/api/people", "/api/server", "/api/server/status", "/api/sync/bandwidth/limit"];
 
