@@ -7,10 +7,11 @@ import { address, go, toFolder } from "./address";
 import type { Problem } from "./api/call";
 import { FilesPage } from "./files/files-page";
 import { Frame } from "./frame/frame";
+import { onKeyDown } from "./frame/keys";
 import { loadProjects, projects } from "./frame/projects";
 import { DialogHost } from "./parts/dialog";
 import { MenuHost } from "./parts/menu";
-import { MessageHost, attempt, reportProblem, undoLast } from "./parts/messages";
+import { MessageHost, attempt, reportProblem } from "./parts/messages";
 import { Failed } from "./parts/states";
 import { FirstPasswordPage } from "./session/first-password";
 import { LogInAgain, LogInPage } from "./session/log-in";
@@ -62,7 +63,7 @@ export function App() {
 }
 
 function Page() {
-  onMount(() => attempt(async () => (await loadProjects(), greet())));
+  onMount(() => attempt(async () => (projects().length || (await loadProjects()), greet())));
   onMount(() => attempt(async () => void (await Promise.all([loadLinks(), loadStars()]))));
   createEffect(() => {
     const first = projects()[0];
@@ -81,11 +82,4 @@ function Page() {
       </Show>
     </Show>
   );
-}
-
-function onKeyDown(event: KeyboardEvent) {
-  const isInField = event.target instanceof HTMLInputElement || event.target instanceof HTMLTextAreaElement;
-  if (isInField || !(event.ctrlKey || event.metaKey) || event.key !== "z") return;
-  event.preventDefault();
-  undoLast();
 }

@@ -25,9 +25,21 @@ function locale(): string {
   return navigator.languages.find((known) => known.startsWith(language())) ?? language();
 }
 
+const formats = new Map<string, Intl.NumberFormat | Intl.DateTimeFormat>();
+
+/** Returns a format that is made once: `toLocaleString` makes one for each call, and a row has several. */
+function format<Options, Format extends Intl.NumberFormat | Intl.DateTimeFormat>(
+  kind: new (locale: string, options: Options) => Format,
+  options: NoInfer<Options>,
+): Format {
+  const key = locale() + JSON.stringify(options);
+  if (!formats.has(key)) formats.set(key, new kind(locale(), options));
+  return formats.get(key) as Format;
+}
+
 /** Returns a number with separators, such as `1,204`. */
 export function number(value: number): string {
-  return value.toLocaleString(locale());
+  return format(Intl.NumberFormat, {}).format(value);
 }
 
 /** Returns a size such as `2.1 MB`, in powers of 1,000. */
@@ -38,7 +50,7 @@ export function size(bytes: number): string {
     unit += 1;
   }
   const digits = unit > 0 && bytes < 9.95 ? 1 : 0;
-  const text = bytes.toLocaleString(locale(), { maximumFractionDigits: digits });
+  const text = format(Intl.NumberFormat, { maximumFractionDigits: digits }).format(bytes);
   return `${text} ${units[unit]}`;
 }
 
@@ -111,15 +123,11 @@ function daysAgo(at: Date): number {
 }
 
 function clock(at: Date): string {
-  return at.toLocaleTimeString(locale(), { hour: "2-digit", minute: "2-digit" });
+  return format(Intl.DateTimeFormat, { hour: "2-digit", minute: "2-digit" }).format(at);
 }
 
 function day(at: Date): string {
   const isThisYear = at.getFullYear() === new Date().getFullYear();
   const year = isThisYear ? undefined : "numeric";
-  return at.toLocaleDateString(locale(), {
-    day: "numeric",
-    month: "short",
-    year,
-  });
+  return format(Intl.DateTimeFormat, { day: "numeric", month: "short", year }).format(at);
 }

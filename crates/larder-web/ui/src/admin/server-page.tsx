@@ -1,17 +1,20 @@
-// For admins: who uses the server, what takes its space, and who changed what.
+// For admins: who uses the server, what takes its space, who changed what, and whether it is well.
 
-import { createResource } from "solid-js";
+import { Show, createResource } from "solid-js";
+import { address, to } from "../address";
 import { call } from "../api/call";
 import type { Page, Project } from "../api/types";
 import { server } from "../session/session";
 import { words } from "../words";
+import { Health } from "./health";
 import { LogCard } from "./log";
 import { PeopleCard } from "./people";
 import { ProjectsCard } from "./projects";
+import "./server.css";
 
 const texts = words({
-  en: { title: "Server", version: (name: string, version: string) => `${name} ${version}` },
-  de: { title: "Server", version: (name, version) => `${name} ${version}` },
+  en: { title: "Server", people: "People and projects", health: "Health" },
+  de: { title: "Server", people: "Personen und Projekte", health: "Zustand" },
 });
 
 /** Returns all projects, also deleted ones and those that the admin cannot open. */
@@ -22,23 +25,46 @@ async function loadProjects(): Promise<Project[]> {
 }
 
 export default function ServerPage() {
-  const [projects, { refetch }] = createResource(loadProjects);
-  const all = () => projects.latest ?? [];
+  const isHealth = () => address().steps[1] === "health";
   return (
     <>
       <header class="head">
-        <h1>{texts().title}</h1>
-        <p class="small dim">{texts().version(server()!.name, server()!.version)}</p>
+        <div class="bar">
+          <h1 class="grow">{texts().title}</h1>
+          <p class="small dim">{`${server()!.name} ${server()!.version}`}</p>
+        </div>
+        <nav class="row parts" aria-label={texts().title}>
+          <PartLink href={to("server")} isHere={!isHealth()} name={texts().people} />
+          <PartLink href={to("server", "health")} isHere={isHealth()} name={texts().health} />
+        </nav>
       </header>
       <div class="body">
-        <div class="cols">
-          <div class="stack">
-            <PeopleCard />
-            <ProjectsCard projects={all()} onChanged={() => void refetch()} />
-          </div>
-          <LogCard projects={all()} />
-        </div>
+        <Show when={isHealth()} fallback={<PeopleAndProjects />}>
+          <Health />
+        </Show>
       </div>
     </>
+  );
+}
+
+function PartLink(props: { href: string; isHere: boolean; name: string }) {
+  return (
+    <a class="nav" classList={{ on: props.isHere }} aria-current={props.isHere && "page"} href={props.href}>
+      {props.name}
+    </a>
+  );
+}
+
+function PeopleAndProjects() {
+  const [projects, { refetch }] = createResource(loadProjects);
+  const all = () => projects.latest ?? [];
+  return (
+    <div class="cols">
+      <div class="stack">
+        <PeopleCard />
+        <ProjectsCard projects={all()} onChanged={() => void refetch()} />
+      </div>
+      <LogCard projects={all()} />
+    </div>
   );
 }

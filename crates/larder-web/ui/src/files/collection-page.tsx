@@ -43,7 +43,8 @@ export function CollectionPage(props: CollectionPageProps) {
   const own = createCommands({
     folder,
     selection,
-    canWrite: () => selection.entries().every(canWrite),
+    canWrite: () =>
+      [...selection.entries(), folder.row(selection.active())].every((one) => !one || canWrite(one)),
     open,
     rename: (entry) => setRenaming(entry.id),
   });

@@ -72,7 +72,7 @@ export function createCommands(page: Page) {
   const chosen = (entry?: Entry) => (entry && !selection.has(entry.id) ? [entry] : selection.entries());
 
   const run = {
-    addFiles: () => choose(shownFolder()!, "files"),
+    addFiles: () => shownFolder() && choose(shownFolder()!, "files"),
     newFolder: () => openDialog((close) => <NewFolder folder={folder.address()} onClose={close} />),
     remove(entry?: Entry) {
       const entries = chosen(entry);

@@ -7,6 +7,7 @@ import { projectCalled } from "../frame/projects";
 import { attempt } from "../parts/messages";
 import { hasFiles } from "../uploads/add";
 import { place, type Target } from "./changes";
+import { projectOf } from "./paths";
 
 /** What is dragged belongs to this page, so it need not be written into the event. */
 let dragged: { project: string; entries: Entry[] } | undefined;
@@ -42,7 +43,7 @@ export function createDrag(project: () => string) {
 /** Returns the handlers of an element onto which files can be dropped. */
 export function dropHandlers(folder: () => DropTarget | undefined) {
   const accepts = () => {
-    const to = folder();
+    const to = writable(folder());
     return to && dragged && !dragged.entries.some((entry) => entry.id === to.key) ? to : undefined;
   };
   return {
@@ -52,7 +53,7 @@ export function dropHandlers(folder: () => DropTarget | undefined) {
       if (!to) return;
       event.preventDefault();
       event.stopPropagation();
-      event.dataTransfer!.dropEffect = event.ctrlKey || event.altKey ? "copy" : "move";
+      event.dataTransfer!.dropEffect = copies(event) ? "copy" : "move";
       setTarget(to);
     },
     onDragLeave: () => setTarget(undefined),
@@ -62,10 +63,16 @@ export function dropHandlers(folder: () => DropTarget | undefined) {
       event.preventDefault();
       event.stopPropagation();
       const { project, entries } = dragged!;
-      const op = event.ctrlKey || event.altKey ? "copy" : "rename";
+      const op = copies(event) ? "copy" : "rename";
       attempt(() => place(op, project, entries, to));
     },
   };
+}
+
+/** What the user may not take out of its project is copied. */
+function copies(event: DragEvent): boolean {
+  const stays = (entry: Entry) => projectCalled(projectOf(entry, dragged!.project))?.role === "viewer";
+  return event.ctrlKey || event.altKey || dragged!.entries.some(stays);
 }
 
 function writable(folder: DropTarget | undefined): DropTarget | undefined {

@@ -61,7 +61,7 @@ export function FilesPage() {
     else openFile(entry.name);
   }
 
-  const canWrite = () => project()?.role !== "viewer";
+  const canWrite = () => (project()?.role ?? "viewer") !== "viewer";
   createEffect(() => {
     const shown = { project: folder.address().project, path: path(), name: nameOf(path()) || name() };
     setShownFolder(canWrite() && !folder.address().at ? shown : undefined);

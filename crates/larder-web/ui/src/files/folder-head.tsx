@@ -1,6 +1,6 @@
 // The path and the name of a folder, what it has, and the commands for all of it.
 
-import { Show } from "solid-js";
+import { Show, createEffect } from "solid-js";
 import { isDetailed, toggleDetails } from "../details/shown";
 import { number } from "../format";
 import { Icon } from "../parts/icon";
@@ -43,13 +43,15 @@ interface HeadProps {
 export function FolderHead(props: HeadProps) {
   /** The latest change by another user. */
   const latest = () => [...props.folder.fresh().values()].findLast(({ who }) => who && who !== me()?.user);
+  const name = () => folderName(props.project, props.folder.address().path);
+  createEffect(() => (document.title = `${name()} · Larder`));
 
   return (
     <header class="head">
       <div class="bar">
         <div class="grow">
           <Crumbs project={props.project} folder={props.folder.address()} />
-          <h1 class="clip">{folderName(props.project, props.folder.address().path)}</h1>
+          <h1 class="clip">{name()}</h1>
         </div>
         <button
           class="btn icon"

@@ -75,7 +75,7 @@ export function FolderPicker(props: PickerProps) {
         <Show
           when={at()}
           fallback={
-            <For each={projects()}>
+            <For each={projects().filter(({ role }) => role !== "viewer")}>
               {({ id, name }) => <Choice name={name} onOpen={() => setAt({ project: id, path: "" })} />}
             </For>
           }

@@ -1,10 +1,11 @@
 // A folder as a page shows it. Its parts are loaded when they are looked at, and follow what others change.
 
-import { batch, createEffect, createSignal, on, onCleanup, type Accessor } from "solid-js";
+import { batch, createComputed, createSignal, on, onCleanup, type Accessor } from "solid-js";
 import { call, ofProject, type Problem } from "../api/call";
 import { onEvents, type FileEvent } from "../api/events";
 import type { Entry, EntryPage } from "../api/types";
 import { isPointerBusy } from "../parts/pointer";
+import { arranged, arrangedMax } from "./arranged";
 import { parentOf } from "./paths";
 
 /** `none` is the own order of a list that is not a folder. */
@@ -44,7 +45,8 @@ export function createFolder(address: Accessor<FolderAddress>) {
   let generation = 0;
   let reloadTimer: number | undefined;
 
-  createEffect(
+  // Before the page changes: rows of the last folder would ask another project for their pictures.
+  createComputed(
     on(address, (now, before) => {
       const isSameFolder = before && now.project === before.project && now.path === before.path;
       looked = { first: 0, last: pageLength - 1 };
@@ -72,18 +74,34 @@ export function createFolder(address: Accessor<FolderAddress>) {
     const own = ++generation;
     pending.clear();
     try {
-      const wanted = visiblePages();
-      const answers = await Promise.all(wanted.map((page) => request(page)));
+      const { total, loaded } = await requestVisible();
       if (own !== generation) return;
       batch(() => {
         setProblem(undefined);
-        setTotal(answers[0]!.total);
-        setPages(new Map(wanted.map((page, at) => [page, kept(answers[at]!.items)])));
+        setTotal(total);
+        setPages(new Map(loaded.map(([page, items]) => [page, kept(items)])));
       });
       loadMissing();
     } catch (error) {
       if (own === generation) setProblem(error as Problem);
     }
+  }
+
+  /** Returns the visible pages by their numbers, or all of a small folder. */
+  async function requestVisible(): Promise<{ total: number; loaded: [number, Entry[]][] }> {
+    const { sort, order } = address();
+    const wanted = visiblePages();
+    const answers = await Promise.all(wanted.map((page) => request(page)));
+    let whole = answers[0]!;
+    const isSmall = sort === "name" && whole.total <= arrangedMax;
+    if (isSmall && whole.items.length < whole.total) whole = await request(0, arrangedMax);
+    if (!isSmall || whole.items.length < whole.total) {
+      return { total: whole.total, loaded: wanted.map((page, at) => [page, answers[at]!.items]) };
+    }
+    const all = arranged(whole.items, order);
+    const part = (page: number) => all.slice(page * pageLength, (page + 1) * pageLength);
+    const length = Math.floor(all.length / pageLength) + 1;
+    return { total: all.length, loaded: Array.from({ length }, (_, page) => [page, part(page)]) };
   }
 
   /** Returns the known objects for entries that have not changed, so that pictures of them stay. */

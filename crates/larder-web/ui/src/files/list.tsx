@@ -1,7 +1,7 @@
 // The entries of a folder as rows. One tab stop, moved through by keys.
 // Source: W3C ARIA Authoring Practices, grid pattern.
 
-import { Show, createEffect, on, type JSX } from "solid-js";
+import { Show, createEffect, createMemo, on, type JSX } from "solid-js";
 import { goWith } from "../address";
 import { Icon } from "../parts/icon";
 import { Rows, type RowsView } from "../parts/rows";
@@ -114,17 +114,16 @@ function Heading(props: { folder: Folder; key: SortKey; isNumber?: boolean; chil
 function keepPlace(folder: Folder, view: () => RowsView | undefined): () => void {
   let seen: { id: string; index: number } | undefined;
   const note = () => {
+    const now = seen && folder.placeOf(seen.id);
+    if (seen && now !== undefined && now !== seen.index) view()?.shift(now - seen.index);
     const index = view()?.first() ?? 0;
     const entry = folder.row(index);
     // At the top, people want to see what is new.
     seen = index > 0 && entry ? { id: entry.id, index } : undefined;
   };
-  createEffect(
-    on(folder.pages, () => {
-      const now = seen && folder.placeOf(seen.id);
-      if (seen && now !== undefined && now !== seen.index) view()?.shift(now - seen.index);
-      note();
-    }),
-  );
+  // Another order begins at the top.
+  const order = createMemo(() => folder.address().sort + folder.address().order);
+  createEffect(on(order, () => view()?.show(0), { defer: true }));
+  createEffect(on(folder.pages, note));
   return note;
 }

@@ -71,8 +71,11 @@ function EntryRow(props: RowProps & { entry: Entry }) {
   function onClick(event: MouseEvent) {
     // A link, a button or a field does its own work.
     if ((event.target as Element).closest("a, button, input")) return;
-    if (event.shiftKey) void props.selection.extend(props.index);
-    else if (event.ctrlKey || event.metaKey) props.selection.toggle(props.index);
+    // A finger has no double click, and no Ctrl key.
+    const isTap = (event as PointerEvent).pointerType === "touch";
+    if (isTap && props.selection.picked().size === 0) props.onOpen(props.entry);
+    else if (event.shiftKey) void props.selection.extend(props.index);
+    else if (isTap || event.ctrlKey || event.metaKey) props.selection.toggle(props.index);
     else props.selection.only(props.index);
   }
 
@@ -130,19 +133,23 @@ function EntryRow(props: RowProps & { entry: Entry }) {
             .join(" · ")}
         </small>
       </span>
-      <span class="num dim desk" role="gridcell" title={exactly(props.entry.modified_at)}>
+      <span
+        class="num dim desk"
+        role="gridcell"
+        onMouseEnter={(event) => (event.currentTarget.title = exactly(props.entry.modified_at))}
+      >
         {when(props.entry.modified_at)}
       </span>
       <span class="num dim desk" role="gridcell">
         {extent(props.entry)}
       </span>
-      <span class="phone" role="gridcell">
+      <span class="more" role="gridcell">
         <button
           class="btn icon"
           tabindex="-1"
           aria-label={texts().more(props.entry.name)}
           onClick={(event) => {
-            props.selection.only(props.index, false);
+            if (!isPicked()) props.selection.only(props.index, false);
             props.onMenu(event, props.entry);
           }}
         >
@@ -173,7 +180,9 @@ function Name(props: RowProps & { entry: Entry }) {
       <Show when={props.placeOf}>
         <small class="dim clip desk">{props.placeOf!(props.entry)}</small>
       </Show>
-      <Marks project={project()} entry={props.entry} />
+      <Show when={!props.folder.address().at}>
+        <Marks project={project()} entry={props.entry} />
+      </Show>
       <Show when={now(props.folder, props.entry)}>
         {(text) => (
           <span class="tag now">

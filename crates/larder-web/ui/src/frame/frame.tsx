@@ -1,10 +1,9 @@
 // What surrounds each page: places at the left, the user on top; on a phone, tabs below.
 
-import { For, Show, createSignal, lazy, type JSX } from "solid-js";
+import { For, Show, createEffect, createSignal, lazy, type JSX } from "solid-js";
 import { address, follow, go, to, toFolder } from "../address";
 import { isOnline } from "../api/events";
 import { dropHandlers } from "../files/drag";
-import { size } from "../format";
 import { Brand } from "../parts/brand";
 import { openDialog } from "../parts/dialog";
 import { Icon, type IconName } from "../parts/icon";
@@ -14,7 +13,9 @@ import { SearchButton } from "../search/search-button";
 import { logOut, me } from "../session/session";
 import { DropZone } from "../uploads/drop-zone";
 import { words } from "../words";
+import { showKeys } from "./keys";
 import { projects } from "./projects";
+import { Storage } from "./storage";
 import { Tabs } from "./tabs";
 
 const Uploads = lazy(async () => ({ default: (await import("../uploads/uploads")).Uploads }));
@@ -34,8 +35,8 @@ const texts = words({
     server: "Server",
     deleted: "Deleted files",
     account: (user: string) => `Account of ${user}`,
+    keys: "Keys",
     logOut: "Log out",
-    used: (used: string, quota: string) => `${used} of ${quota} used`,
     offline: "No connection. Changes are possible when it is back.",
   },
   de: {
@@ -52,8 +53,8 @@ const texts = words({
     server: "Server",
     deleted: "Gelöschte Dateien",
     account: (user) => `Konto von ${user}`,
+    keys: "Tasten",
     logOut: "Abmelden",
-    used: (used, quota) => `${used} von ${quota} belegt`,
     offline: "Keine Verbindung. Änderungen sind möglich, sobald sie zurück ist.",
   },
 });
@@ -125,6 +126,7 @@ export function Frame(props: { children: JSX.Element }) {
 
 function PageLink(props: { page: string; icon: IconName; name: string }) {
   const isHere = () => address().steps[0] === props.page;
+  createEffect(() => isHere() && (document.title = `${props.name} · Larder`));
   return (
     <a
       class="nav"
@@ -154,24 +156,11 @@ function ProjectLink(props: { id: string; name: string }) {
   );
 }
 
-function Storage() {
-  const quota = () => me()?.quota;
-  return (
-    <Show when={quota()}>
-      {(quota) => (
-        <div class="foot">
-          <progress value={me()!.used ?? 0} max={quota()} />
-          <span class="small dim">{texts().used(size(me()!.used ?? 0), size(quota()))}</span>
-        </div>
-      )}
-    </Show>
-  );
-}
-
 function AccountButton() {
   const user = () => me()!.user;
   const commands = () => [
     { name: texts().settings, icon: "settings" as const, run: () => go(to("settings")) },
+    { name: texts().keys, icon: "laptop" as const, key: "?", run: showKeys },
     { name: texts().logOut, icon: "right" as const, run: () => void logOut() },
   ];
   return (

@@ -37,7 +37,11 @@ export function openMenu(event: MouseEvent, label: string, commands: Command[]) 
 export function MenuHost() {
   return (
     <Show when={menu()} keyed>
-      {(open) => <Menu {...open} />}
+      {(open) => (
+        <section aria-label={open.label}>
+          <Menu {...open} />
+        </section>
+      )}
     </Show>
   );
 }

@@ -34,6 +34,12 @@ export function report(text: string, undo?: () => Promise<void>) {
   show({ text, undo });
 }
 
+/** Shows a hint, or takes it away. The last change can still be undone. */
+export function say(text: string | undefined) {
+  if (text) show({ text });
+  else setMessage(undefined);
+}
+
 /** Shows why something failed. */
 export function reportProblem(error: unknown) {
   const isLost = error instanceof Problem && error.status === 0;

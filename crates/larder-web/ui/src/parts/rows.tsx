@@ -29,7 +29,7 @@ interface RowsProps {
   ref: (view: RowsView) => void;
 }
 
-/** To be placed in an element that scrolls. */
+/** To be placed in a positioned element that scrolls. What is above it there has to be sticky. */
 export function Rows(props: RowsProps) {
   let box!: HTMLDivElement;
   const [top, setTop] = createSignal(0);
@@ -50,8 +50,8 @@ export function Rows(props: RowsProps) {
   const offset = createMemo(() => top() - from());
 
   const measure = () => {
-    setTop(Math.max(0, scroller().scrollTop - box.offsetTop));
-    setRoom(scroller().clientHeight);
+    setTop(Math.max(0, scroller().scrollTop));
+    setRoom(scroller().clientHeight - box.offsetTop);
   };
   onMount(() => {
     const list = scroller();
@@ -66,17 +66,17 @@ export function Rows(props: RowsProps) {
 
   function show(index: number) {
     const start = index * props.height;
-    const end = start + props.height - room() + box.offsetTop;
-    if (start < from()) scrollTo(start);
-    else if (end > from()) scrollTo(end);
+    const end = start + props.height - room();
+    if (start < from()) scrollTo(Math.floor(start / scale()));
+    else if (end > from()) scrollTo(Math.ceil(end / scale()));
   }
 
   function shift(rows: number) {
-    scrollTo(from() + rows * props.height);
+    scrollTo((from() + rows * props.height) / scale());
   }
 
-  function scrollTo(place: number) {
-    scroller().scrollTop = place / scale() + (place > 0 ? 0 : -box.offsetTop);
+  function scrollTo(pixels: number) {
+    scroller().scrollTop = pixels;
     measure();
   }
 

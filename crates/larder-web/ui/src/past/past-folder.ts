@@ -4,6 +4,7 @@ import { batch, createEffect, createMemo, createSignal, on, onCleanup, type Acce
 import type { Problem } from "../api/call";
 import { onEvents } from "../api/events";
 import type { Entry } from "../api/types";
+import { arranged, arrangedMax } from "../files/arranged";
 import type { Folder, FolderAddress, Fresh } from "../files/folder";
 import { compare, deletedSince, type Compared, type Deletions } from "./compare";
 
@@ -78,6 +79,7 @@ export function createPastFolder(address: Accessor<PastAddress>) {
 
 /** The server has the past by name only. */
 function sorted(entries: Entry[], { sort, order }: FolderAddress): Entry[] {
+  if (sort === "name" && entries.length <= arrangedMax) return arranged(entries, order);
   const value = (entry: Entry) => (sort === "size" ? entry.size : Date.parse(entry.modified_at));
   const ascending = sort === "name" ? entries : entries.toSorted((one, other) => value(one) - value(other));
   return order === "desc" ? ascending.toReversed() : ascending;

@@ -16,6 +16,7 @@ import { Icon } from "../parts/icon";
 import { loaded } from "../parts/loaded";
 import { openMenu } from "../parts/menu";
 import type { RowsView } from "../parts/rows";
+import { shortcutOf } from "../parts/shortcuts";
 import { Bones, Empty, Failed } from "../parts/states";
 import { words } from "../words";
 import { difference } from "./differences";
@@ -156,12 +157,11 @@ const isSame = (one: object, other: object) => JSON.stringify(one) === JSON.stri
 /** Handles keys wherever the focus is, except in fields, dialogs and menus. */
 function handleKeys(keys: Record<string, () => void>) {
   const onKeyDown = (event: KeyboardEvent) => {
-    const isPlain = !event.ctrlKey && !event.metaKey && !event.altKey && !event.shiftKey;
-    const isElsewhere = (event.target as Element).closest("input, textarea, select, dialog, .menu");
-    if (!isPlain || isElsewhere || !keys[event.key]) return;
+    const command = keys[shortcutOf(event)];
+    if (!command || event.shiftKey) return;
     event.preventDefault();
     event.stopPropagation();
-    keys[event.key]!();
+    command();
   };
   // Before the list, which would only give up its selection.
   addEventListener("keydown", onKeyDown, true);

@@ -4,6 +4,7 @@ import { onCleanup, onMount } from "solid-js";
 import { openDialog } from "../parts/dialog";
 import { Icon } from "../parts/icon";
 import { attempt } from "../parts/messages";
+import { shortcutOf } from "../parts/shortcuts";
 import { words } from "../words";
 
 const texts = words({ en: { search: "Search everything" }, de: { search: "Alles durchsuchen" } });
@@ -21,9 +22,8 @@ function open() {
 }
 
 function onKeyDown(event: KeyboardEvent) {
-  const isInField = event.target instanceof HTMLInputElement || event.target instanceof HTMLTextAreaElement;
   const hasControl = event.ctrlKey || event.metaKey;
-  const isAsked = hasControl ? event.key === "k" : event.key === "/" && !isInField;
+  const isAsked = hasControl ? event.key === "k" : shortcutOf(event) === "/";
   if (!isAsked || document.querySelector("dialog[open]")) return;
   event.preventDefault();
   open();

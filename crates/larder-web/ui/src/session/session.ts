@@ -5,6 +5,7 @@ import { createSignal } from "solid-js";
 import { call, setCsrfToken } from "../api/call";
 import { connect, disconnect } from "../api/events";
 import type { Me, Server } from "../api/types";
+import { loadProjects } from "../frame/projects";
 
 /** `undefined` until it is known, `null` for nobody. */
 const [me, setMe] = createSignal<Me | null>();
@@ -42,8 +43,10 @@ export function keepSession() {
 export async function begin() {
   const about = await call<Server>("GET", "/api/server");
   setServer(about);
-  if (about.user) enter(await call<Me>("GET", "/api/me"));
-  else setMe(null);
+  if (!about.user) return void setMe(null);
+  // The first page needs both. It asks for the projects again if they are missing.
+  const [own] = await Promise.all([call<Me>("GET", "/api/me"), loadProjects().catch(() => {})]);
+  enter(own);
 }
 
 /** Logs in. Throws a `Problem` for a wrong name, password or code. */

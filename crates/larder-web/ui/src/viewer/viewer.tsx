@@ -53,7 +53,9 @@ export function Viewer(props: ViewerProps) {
   const near = createNeighbours(props.folder, () => props.name);
   coverPage(() => stage);
   const pick = () => near.place() !== undefined && props.pick(near.place()!);
-  onCleanup(pick);
+  // If the page below goes, too, nothing of it may be read any more.
+  const below = location.pathname;
+  onCleanup(() => location.pathname === below && pick());
 
   const step = (direction: 1 | -1) =>
     attempt(async () => {
