@@ -31,6 +31,36 @@ fn files_are_used_in_a_browser() {
 }
 
 #[test]
+fn files_are_used_by_keys_alone_in_a_browser() {
+    check("keys");
+}
+
+#[test]
+fn large_folders_are_used_in_a_browser() {
+    check("large");
+}
+
+#[test]
+fn what_holds_for_all_pages_holds_in_a_browser() {
+    check("pages");
+}
+
+#[test]
+fn pages_keep_no_memory_in_a_browser() {
+    check("memory");
+}
+
+#[test]
+fn the_app_works_behind_a_proxy_in_a_browser() {
+    check("proxy");
+}
+
+#[test]
+fn admins_see_the_health_in_a_browser() {
+    check("health");
+}
+
+#[test]
 fn log_ins_work_in_a_browser() {
     check("log-in");
 }

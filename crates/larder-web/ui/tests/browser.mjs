@@ -46,16 +46,28 @@ export async function logIn(page, { user, password }) {
   await page.getByRole("heading", { level: 1, name: "Log in" }).waitFor({ state: "detached" });
 }
 
+/** Presses `U`, and chooses files. */
+export async function addByKey(page, files) {
+  const chooser = page.waitForEvent("filechooser");
+  // The browser has to learn first that it is to open no window.
+  await page.evaluate(() => new Promise(requestAnimationFrame));
+  await page.keyboard.press("u");
+  await (await chooser).setFiles(files);
+}
+
 /** Checks that the page did nothing that no page may do. */
 export function assertNoFaults(page) {
   assert.deepEqual(page.faults, []);
 }
 
-/** Checks the page with the rules of axe-core for contrast, names, roles and sizes. */
-export async function assertAccessible(page) {
+/** Checks the page with the rules of axe-core for contrast, names, roles and sizes, or with `rules` only. */
+export async function assertAccessible(page, rules) {
   // Through the debugger, because the content policy forbids scripts from elsewhere.
   const debug = await page.context().newCDPSession(page);
-  const expression = `${axe}; axe.run().then(({ violations }) => violations.map(({ id, nodes }) =>
+  const known = await debug.send("Runtime.evaluate", { expression: `"axe" in window` });
+  const options = JSON.stringify({ resultTypes: ["violations"], runOnly: rules });
+  const library = known.result.value ? "" : axe;
+  const expression = `${library}; axe.run(${options}).then(({ violations }) => violations.map(({ id, nodes }) =>
     id + ": " + nodes.map((node) => node.html).join(" ")))`;
   const { result } = await debug.send("Runtime.evaluate", {
     expression,

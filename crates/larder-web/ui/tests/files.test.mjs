@@ -72,6 +72,16 @@ test("changes of others appear without losing the selection", async () => {
   assertNoFaults(page);
 });
 
+test("a tap beside a name opens it, or adds it to a selection", async () => {
+  const page = await openFolder("Pocket", ["a.txt", "b.txt"], { size: "phone" });
+  const beside = { position: { x: 250, y: 30 } };
+  await row(page, "a.txt").tap(beside);
+  await page.getByRole("dialog", { name: "a.txt" }).getByRole("button", { name: "Close" }).tap();
+  await row(page, "b.txt").tap(beside);
+  await page.getByRole("toolbar", { name: "2 selected" }).waitFor();
+  assertNoFaults(page);
+});
+
 test("a viewer has no commands that the server would refuse", async () => {
   const ben = await server.addUser("ben", "viewer");
   await server.put("read.txt");

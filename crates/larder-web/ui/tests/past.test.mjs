@@ -2,7 +2,9 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { visit } from "./household.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna, ben;
@@ -98,5 +100,45 @@ test("on a phone, a past folder is copied beside the present one", async () => {
   await page.getByRole("heading", { level: 1, name: /^Garden 2\d{3}-/ }).waitFor();
   await row(page, "Letter.txt").waitFor();
   assert.equal(await row(page, "New.txt").count(), 0);
+  assertNoFaults(page);
+});
+
+test("each of 20 moments has the names, sizes and contents of that time", async () => {
+  await server.send("MKCOL", "/dav/home/Diary");
+  const files = new Map();
+  const copies = [];
+  for (let step = 0; step < 20; step++) {
+    const [name, oldest] = [`${(step * 3) % 7}.txt`, [...files.keys()][0]];
+    if (step % 5 === 3) {
+      await server.change([{ op: "rename", path: `Diary/${oldest}`, to: `Diary/old ${step}.txt` }]);
+      files.set(`old ${step}.txt`, files.get(oldest)).delete(oldest);
+    } else if (step % 5 === 4) {
+      await server.change([{ op: "delete", path: `Diary/${oldest}` }]);
+      files.delete(oldest);
+    } else {
+      files.set(name, `step ${step}`.padEnd(10 + step, "."));
+      await server.put(`Diary/${name}`, files.get(name));
+    }
+    // The clock of the server is finer.
+    await setTimeout(2);
+    copies.push([new Date().toISOString(), new Map(files)]);
+    await setTimeout(2);
+  }
+  const page = await browser.open(server.url);
+  await logIn(page, anna);
+  for (const [at, copy] of copies.toReversed()) {
+    await visit(page, `/p/home/Diary?at=${at}`);
+    await page.waitForFunction(
+      (expected) => {
+        const shown = (line) => `${line.querySelector("a")?.innerText} ${line.innerText.match(/\d+ B/)}`;
+        return String([...document.querySelectorAll(".then .rows .line")].map(shown).sort()) === expected;
+      },
+      String([...copy].map(([name, content]) => `${name} ${content.length} B`).sort()),
+    );
+    for (const [name, content] of copy) {
+      const then = await page.request.get(`${server.url}/api/projects/home/files/Diary/${name}?at=${at}`);
+      assert.equal(await then.text(), content);
+    }
+  }
   assertNoFaults(page);
 });

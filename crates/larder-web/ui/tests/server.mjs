@@ -1,26 +1,36 @@
 // Starts a real server with an empty drive for a test file. Set LARDER_BIN to the program; otherwise, the one
 // that `cargo build` made is used.
 
-import { spawn } from "node:child_process";
-import { mkdtemp, rm } from "node:fs/promises";
+import { execFile, spawn } from "node:child_process";
+import { writeFileSync } from "node:fs";
+import { mkdir, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
 
+const run = promisify(execFile);
 const built = fileURLToPath(new URL("../../../../target/debug/larder", import.meta.url));
 
-export async function startServer() {
+export const nameAt = (place) => `file-${String(place).padStart(6, "0")}.txt`;
+
+/** Starts a server. `options` are further arguments of `larder up`. */
+export async function startServer(...options) {
   const folder = await mkdtemp(join(tmpdir(), "larder-web-"));
   const program = process.env.LARDER_BIN ?? built;
   const env = { ...process.env, HOME: folder, XDG_RUNTIME_DIR: folder };
+  for (const name of ["XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_CACHE_HOME", "XDG_STATE_HOME"])
+    delete env[name];
   const own = ["--data", join(folder, "data")];
-  const child = spawn(program, [...own, "up", "--no-mount", "--listen", "127.0.0.1:0"], { env });
+  const child = spawn(program, [...own, "up", "--no-mount", "--listen", "127.0.0.1:0", ...options], { env });
   const ended = new Promise((resolve) => child.once("exit", resolve));
   const said = await firstLines(child);
   const url = said.match(/http:\/\/127\.0\.0\.1:\d+/)[0];
   const password = said.match(/password (\S+)/)[1];
   const server = {
     url,
+    pid: child.pid,
+    data: join(folder, "data"),
     admin: { user: "admin", password },
     /** Sends a request of a program, such as one over WebDAV. Throws for an error. */
     async send(method, path, { body, headers, by = server.admin } = {}) {
@@ -39,6 +49,28 @@ export async function startServer() {
       const added = { user, password: `${user}'s long password` };
       await server.send("POST", "/api/users", { body: { name: user, password: added.password, role } });
       return added;
+    },
+    /** Changes files in `home`, in as few requests as possible. Throws if a change is refused. */
+    async change(deltas, by) {
+      for (let at = 0; at < deltas.length; at += 1000) {
+        const body = { deltas: deltas.slice(at, at + 1000) };
+        const { results } = await (
+          await server.send("POST", "/api/projects/home/changes", { by, body })
+        ).json();
+        const refused = results.find(({ problem }) => problem);
+        if (refused) throw new Error(refused.problem.what);
+      }
+    },
+    /** Adds a folder with `count` empty files, whose names `nameAt` returns. */
+    async fill(name, count) {
+      // `larder sync` sends many in one commit. The API would take minutes for 100,000.
+      const local = join(folder, name);
+      await mkdir(local);
+      for (let at = 0; at < count; at++) writeFileSync(join(local, nameAt(at)), "");
+      const logIn = run(program, ["login", url, "--user", "admin", "--password-stdin"], { env });
+      logIn.child.stdin.end(server.admin.password);
+      await logIn;
+      await run(program, ["sync", local, `home/${name}`], { env, maxBuffer: Infinity });
     },
     async stop() {
       child.kill();

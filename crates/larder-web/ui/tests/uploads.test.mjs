@@ -187,6 +187,29 @@ test("a reload, an ended session and a lost connection interrupt no upload", asy
   await page.close();
 });
 
+test("a folder that is dropped again after a crash sends only the rest", async () => {
+  const count = 200;
+  for (let at = 0; at < count; at++) await write(`Archive/${at % 40}/${at}.bin`, randomBytes(4000));
+  const first = await open();
+  await slowDown(first, 200_000);
+  await drop(first, "Archive");
+  await first.waitForResponse(() => first.sent.length > count / 2);
+  const debug = await first.context().newCDPSession(first);
+  debug.send("Page.crash").catch(() => {});
+  await first.waitForEvent("crash");
+  await first.context().close();
+  const found = await (await server.send("GET", "/api/search?q=.bin&limit=1000")).json();
+  const arrived = found.items.filter(({ path }) => path.startsWith("Archive/")).length;
+  assert.ok(arrived > 0 && arrived < count, `${arrived} have arrived`);
+
+  const page = await open();
+  await drop(page, "Archive");
+  await heading(page, /^Added/).waitFor();
+  assert.ok(page.sent.length <= count - arrived, `${page.sent.length} were sent after ${arrived}`);
+  await assertSame("Archive");
+  await page.close();
+});
+
 test("files and folders are downloaded together as an archive", async () => {
   await server.send("MKCOL", "/dav/home/Notes");
   await server.put("Notes/one.txt");

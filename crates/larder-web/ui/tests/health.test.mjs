@@ -1,0 +1,93 @@
+// What admins learn about their server, and users about their space.
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { open, readFile, readdir } from "node:fs/promises";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { chooseFirstPassword } from "./household.mjs";
+import { startServer } from "./server.mjs";
+
+let server, browser;
+before(async () => {
+  [server, browser] = await Promise.all([startServer(), startBrowser()]);
+  await chooseFirstPassword(server);
+});
+after(() => Promise.all([browser?.close(), server?.stop()]));
+
+const read = async (path, by) => (await server.send("GET", path, { by })).json();
+
+/** Changes a byte of `content` where the server has stored it. */
+async function damage(content) {
+  const folder = join(server.data, "segments");
+  for (const name of await readdir(folder)) {
+    const at = (await readFile(join(folder, name))).indexOf(content);
+    if (at < 0) continue;
+    const segment = await open(join(folder, name), "r+");
+    await segment.write(Buffer.from([~content[0]]), 0, 1, at);
+    return segment.close();
+  }
+  assert.fail("no segment has the content");
+}
+
+test("a check finds damaged files, and all is well once they are added again", async () => {
+  const ben = await server.addUser("ben");
+  await server.send("POST", "/api/projects", { by: ben, body: { name: "Diary" } });
+  const [plan, secret] = [randomBytes(50_000), randomBytes(50_000)];
+  const add = async () => {
+    await server.put("Plan.pdf", plan);
+    await server.send("PUT", "/dav/Diary/Secret.txt", { by: ben, body: secret });
+  };
+  await add();
+  const page = await browser.open(`${server.url}/server`);
+  await logIn(page, server.admin);
+  await page.getByRole("link", { name: "Health" }).click();
+  await page.getByRole("heading", { name: "All is well" }).waitFor();
+  await page.getByText("Not checked yet").waitFor();
+  assert.match(await page.getByRole("figure", { name: "Received" }).innerText(), /\b1\d\d KB/);
+
+  await damage(plan);
+  await damage(secret);
+  await page.getByRole("button", { name: "Check now and monthly" }).click();
+  await page.getByRole("heading", { name: "One thing needs you" }).waitFor({ timeout: 60_000 });
+  await page.getByText("2 files damaged").waitFor();
+  await page.getByText("home/Plan.pdf").waitFor();
+  await assertAccessible(page);
+  const { warnings, last_scrub } = await read("/api/server/status");
+  assert.deepEqual(warnings, ["damaged_files"]);
+  assert.deepEqual(last_scrub.damaged, ["home/Plan.pdf"], "admins see no names in projects of others");
+
+  await add();
+  await page.getByRole("button", { name: "Check now", exact: true }).click();
+  await page.getByRole("heading", { name: "All is well" }).waitFor({ timeout: 60_000 });
+  await page.getByText("Next check").waitFor();
+  assert.equal((await read("/api/sync/schedule/list?server=true")).items.length, 1);
+  assertNoFaults(page);
+});
+
+test("users see the space that they can fill", async () => {
+  const [carla, dan] = [await server.addUser("carla", null), await server.addUser("dan", null)];
+  await server.send("PATCH", "/api/users/carla", { body: { quota: 50_000_000 } });
+  await server.send("POST", "/api/projects", { by: carla, body: { name: "Own" } });
+  const page = await browser.open(server.url);
+  await logIn(page, carla);
+  await page.getByText("0 B of 50 MB used").waitFor();
+  await page.getByText("Nothing here yet").waitFor();
+  await server.send("PUT", "/dav/Own/Film.mov", { by: carla, body: Buffer.alloc(2_000_000, "x") });
+  await page.getByRole("link", { name: "Film.mov" }).waitFor();
+  await page.getByRole("link", { name: "Recent" }).click();
+  await page.getByText("2 MB of 50 MB used").waitFor();
+
+  // Without a quota, the disk is the limit, or the quotas of all projects of the user.
+  await server.send("POST", "/api/projects", { by: dan, body: { name: "Boats" } });
+  await server.send("PUT", "/dav/Boats/Film.mov", { by: dan, body: Buffer.alloc(2_000_000, "y") });
+  const { used, total } = (await read("/api/me", dan)).storage;
+  const { available } = await read("/api/server/status");
+  assert.equal(used, (await read("/api/me", carla)).storage.used);
+  assert.ok(total > available / 2 && total < available * 2, `${total} of ${available}`);
+  const { id } = await read("/api/projects/Boats", dan);
+  await server.send("PATCH", `/api/projects/${id}`, { body: { quota: 9_000_000 } });
+  assert.equal((await read("/api/me", dan)).storage.total, 9_000_000);
+  assertNoFaults(page);
+});

@@ -1,0 +1,192 @@
+// A drive with made-up files, and a way to each page of the app. Tests check these pages, and
+// `pictures.mjs` takes pictures of them.
+
+import { addByKey } from "./browser.mjs";
+
+const day = 86_400;
+
+/** Names, sizes in KB, and ages in days. */
+const documents = [
+  ["Budget.xlsx", 84, 0.1],
+  ["Building permit.pdf", 940, 27],
+  ["Call with the electrician.m4a", 620, 16],
+  ["Kitchen plan v3.pdf", 210, 1],
+  ["Measurements.csv", 14, 14],
+  ["Offer Lindqvist.docx", 212, 7],
+  ["Tile samples.zip", 610, 23],
+  ["Invoices/2026-11 Tiles.pdf", 48, 30],
+  ["Invoices/2026-12 Electrician.pdf", 52, 13],
+  ["Plans/Ground floor.pdf", 330, 22],
+  ["Old plan.pdf", 190, 40],
+  ["Paint colours.xlsx", 22, 35],
+  ["Offer Berg.docx", 160, 33],
+];
+
+/** Skies, hills and grounds. */
+const scenes = [
+  ["#cfe6d3", "#86b894", "#1c4236"],
+  ["#f3d9b1", "#d18f5c", "#7a3b2e"],
+  ["#bfd7ea", "#6a94b8", "#27425e"],
+  ["#e9d5ea", "#a878ad", "#4f2f5c"],
+  ["#fbe3c0", "#c9a24a", "#5c4a1c"],
+  ["#d5e8e4", "#5fa39a", "#1d4a46"],
+];
+
+/** Paints a landscape in a page, and returns it as a JPEG. */
+async function photo(page, number) {
+  const address = await page.evaluate(
+    ([[sky, hill, ground], number]) => {
+      const canvas = document.createElement("canvas");
+      [canvas.width, canvas.height] = [number % 4 === 2 ? 540 : 1200, 800];
+      const pen = canvas.getContext("2d");
+      pen.scale(4, 4);
+      const paint = (colour, path) => ((pen.fillStyle = colour), pen.fill(new Path2D(path)));
+      paint(sky, "M0 0h300v200H0z");
+      paint("#fffdf2", `M${40 + ((number * 67) % 200)} 35a20 20 0 1 0 .1 0z`);
+      paint(hill, `M0 150Q75 ${70 + ((number * 23) % 60)} 150 140T300 120V200H0z`);
+      paint(ground, "M0 175Q100 140 190 170T300 160V200H0z");
+      return canvas.toDataURL("image/jpeg");
+    },
+    [scenes[number % scenes.length], number],
+  );
+  return Buffer.from(address.split(",")[1], "base64");
+}
+
+/** Fills a new server. Returns Anna, who is an admin and owns `home`, and the address of a link. */
+export async function moveIn(server, browser) {
+  await chooseFirstPassword(server);
+  const [anna, ben] = [await server.addUser("anna", "owner"), await server.addUser("ben")];
+  await server.send("PATCH", "/api/users/anna", { body: { server_role: "admin" } });
+  const post = async (path, body) => (await server.send("POST", `/api/${path}`, { by: anna, body })).json();
+  const put = (path, body, age, by = anna) => {
+    const headers = { "X-OC-Mtime": String(Math.round(Date.now() / 1000 - age * day)) };
+    return server.send("PUT", `/dav/home/Renovation/${encodeURI(path)}`, { body, headers, by });
+  };
+  const folders = ["Invoices", "Plans", "Site photos"];
+  await server.change(
+    folders.map((name) => ({ op: "mkdir", path: `Renovation/${name}`, parents: true })),
+    anna,
+  );
+  for (const name of ["Our photos", "Rowing club"]) await post("projects", { name });
+  for (const [name, kilobytes, age] of documents) await put(name, Buffer.alloc(kilobytes * 1000, name), age);
+  const studio = await browser.open("about:blank");
+  for (let number = 1; number <= 14; number++) {
+    await put(`Site photos/IMG_${2040 + number}.jpg`, await photo(studio, number), number < 8 ? 9 : 2);
+  }
+  await put("Front door.jpg", await photo(studio, 0), 8);
+  await studio.close();
+  await put("Notes.md", "# Kitchen\n\n- Order the tiles\n", 3);
+  await put("Notes.md", "# Kitchen\n\n- Order the tiles\n- Call the electrician\n", 0, ben);
+  const deleted = documents.slice(-3).map(([name]) => ({ op: "delete", path: `Renovation/${name}` }));
+  await server.change(deleted, ben);
+  await post("v1/devices", { name: "Anna's laptop" });
+  const budget = await server.send("GET", "/api/projects/home/files/Renovation/Budget.xlsx?meta");
+  await server.send("PUT", `/api/projects/home/stars/${(await budget.json()).id}`, { by: anna });
+  const { link } = await post("projects/home/shares", { path: "Renovation/Site photos" });
+  return { anna, link: new URL(link, server.url).href };
+}
+
+/** Ends the first run, in which admins see nothing but the choice of a password. */
+export async function chooseFirstPassword(server) {
+  const password = "the admin's password";
+  // The server ends the connections of the old password, so this is the first request, and keeps none.
+  await server.send("PUT", "/api/v1/password", { body: { password }, headers: { Connection: "close" } });
+  server.admin.password = password;
+}
+
+/** Shows another address of the app, as a link in it does. */
+export function visit(page, address) {
+  return page.evaluate((address) => {
+    history.pushState(null, "", address);
+    dispatchEvent(new PopStateEvent("popstate"));
+  }, address);
+}
+
+const folder = "/p/home/Renovation";
+const link = (page, name) => page.getByRole("link", { name, exact: true });
+const button = (page, name) => page.getByRole("button", { name, exact: true });
+const text = (page, words) => page.getByText(words).filter({ visible: true }).first();
+
+/** Opens the menu of a file, and perhaps chooses a command. */
+async function command(page, name) {
+  await button(page, "More for Site photos").click();
+  if (name) await page.getByRole("menuitem", { name }).click();
+}
+
+async function showDetails(page) {
+  await page.getByRole("row", { name: "Notes.md" }).click({ position: { x: 250, y: 4 } });
+  await page.keyboard.press("i");
+}
+
+async function addAgain(page) {
+  await link(page, "Notes.md").waitFor();
+  const file = (name) => ({ name, mimeType: "text/plain", buffer: Buffer.from("newer") });
+  await addByKey(page, ["Budget.xlsx", "Measurements.csv"].map(file));
+}
+
+/** The pages: where each begins, what leads on from there, what it shows in the end, and what ends it. */
+export const pages = {
+  files: { at: folder, shows: (page) => link(page, "Notes.md") },
+  details: {
+    at: folder,
+    act: showDetails,
+    shows: (page) => text(page, "Versions"),
+    end: (page) => page.keyboard.press("i"),
+  },
+  menu: { at: folder, act: command, shows: (page) => page.getByRole("menu") },
+  move: { at: folder, act: (page) => command(page, "Move to"), shows: (page) => button(page, "Plans") },
+  share: { at: folder, act: (page) => command(page, "Share"), shows: (page) => button(page, "Copy link") },
+  keys: {
+    at: folder,
+    act: (page) => page.keyboard.press("?"),
+    shows: (page) => text(page, "Jump to a name"),
+  },
+  search: {
+    at: folder,
+    act: async (page) => (await page.keyboard.press("/"), page.getByRole("combobox").first().fill("plan")),
+    shows: (page) => page.getByRole("option").first(),
+    end: (page) => page.getByRole("dialog").evaluate((dialog) => dialog.close()),
+  },
+  "look-back": {
+    at: folder,
+    act: (page) => button(page, "Look back").click(),
+    shows: (page) => text(page, /Deleted since|Same as now/),
+  },
+  photos: { at: `${folder}/Site photos?view=wall`, shows: (page) => page.locator(".tile img").first() },
+  viewer: {
+    at: `${folder}/Site photos?open=IMG_2045.jpg`,
+    shows: (page) => page.locator(".stage img").first(),
+  },
+  empty: { at: "/p/Rowing club", shows: (page) => text(page, "Nothing here yet") },
+  results: { at: "/search?q=plan", shows: (page) => link(page, "Plans") },
+  recent: { at: "/recent", shows: (page) => link(page, "Notes.md") },
+  starred: { at: "/starred", shows: (page) => link(page, "Budget.xlsx") },
+  links: { at: "/links", shows: (page) => button(page, "Change: Site photos") },
+  deleted: { at: "/deleted", shows: (page) => text(page, "3 files deleted by ben") },
+  devices: { at: "/devices", shows: (page) => page.getByRole("link", { name: "Anna's laptop" }) },
+  device: {
+    at: "/devices",
+    act: (page) => page.getByRole("link", { name: "Anna's laptop" }).click(),
+    shows: (page) => page.getByRole("heading", { level: 1, name: "Anna's laptop" }),
+  },
+  settings: { at: "/settings", shows: (page) => text(page, "Language") },
+  server: { at: "/server", shows: (page) => button(page, "Commands for ben") },
+  health: { at: "/server/health", shows: (page) => text(page, "The last 24 hours") },
+  // The last one, because its panel stays for a while.
+  conflict: {
+    at: folder,
+    act: addAgain,
+    shows: (page) => button(page, "Replace all"),
+    end: (page) => button(page, "Skip all").click(),
+  },
+};
+
+/** Shows one of `pages` while `look` runs. */
+export async function during(page, { at, act, shows, end }, look) {
+  await visit(page, at);
+  await act?.(page);
+  await shows(page).first().waitFor();
+  await look();
+  await (end ? end(page) : page.keyboard.press("Escape"));
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+}

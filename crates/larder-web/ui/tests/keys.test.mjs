@@ -1,0 +1,163 @@
+// The main flows without a pointer, and all keys that `?` lists.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { addByKey, assertNoFaults, startBrowser } from "./browser.mjs";
+import { startServer } from "./server.mjs";
+
+let server, browser, page;
+before(async () => {
+  [server, browser] = await Promise.all([startServer(), startBrowser()]);
+  const anna = await server.addUser("anna");
+  page = await browser.open(server.url);
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.locator("input:focus").waitFor();
+  await page.keyboard.type(anna.user);
+  await press("Tab");
+  await page.keyboard.type(`${anna.password}\n`);
+  await heading("home").waitFor();
+});
+after(() => Promise.all([browser?.close(), server?.stop()]));
+
+const heading = (name) => page.getByRole("heading", { name, exact: true });
+const link = (name) => page.getByRole("grid").getByRole("link", { name, exact: true });
+const picked = (name) => page.getByRole("row", { name, selected: true }).waitFor();
+const gone = (what) => what.waitFor({ state: "detached" });
+
+async function press(...keys) {
+  for (const key of keys) await page.keyboard.press(key);
+}
+
+/** Presses Tab until something has the focus, and then `key`. */
+async function tabTo(target, key = "Enter") {
+  await target.waitFor();
+  for (let count = 0; !(await target.evaluate((one) => one === document.activeElement)); count++) {
+    assert.ok(count < 40, `Tab does not reach ${target}`);
+    await press("Tab");
+  }
+  await press(key);
+}
+
+/** Loads a new folder with these paths in it. Nothing has the focus then. */
+async function openFolder(name, paths) {
+  const add = (path) => ({ op: "add", path: `${name}/${path}`, content: btoa(path), parents: true });
+  await server.change([{ op: "mkdir", path: name }, ...paths.map(add)]);
+  await page.goto(`${server.url}/p/home/${name}`);
+  await page
+    .getByText(/^\d+ items?$/)
+    .first()
+    .waitFor();
+  await page.getByRole("button", { name: "Add", exact: true }).waitFor();
+}
+
+test("an empty folder is filled, and what is in it is renamed, moved and deleted", async () => {
+  await openFolder("Desk", []);
+  await press("n");
+  await page.locator("dialog input:focus").waitFor();
+  await page.keyboard.type("Old\n");
+  await link("Old").waitFor();
+  await gone(page.getByRole("dialog"));
+  await addByKey(page, { name: "a.txt", mimeType: "text/plain", buffer: Buffer.from("a") });
+  await link("a.txt").waitFor();
+  await press("End", "F2");
+  await page.keyboard.type("notes\n");
+  await picked("notes.txt");
+
+  await press("m");
+  await tabTo(page.getByRole("button", { name: "Old", exact: true }));
+  await page.getByText("No folders in here").waitFor();
+  await tabTo(page.getByRole("button", { name: "Move here" }));
+  await gone(link("notes.txt"));
+  await press("Home", "Enter");
+  await link("notes.txt").waitFor();
+  await press("Delete");
+  await heading("Nothing here yet").waitFor();
+  await page.getByText("Deleted “notes.txt”").waitFor();
+  await press("Control+z");
+  await link("notes.txt").waitFor();
+  await press("Backspace");
+  await heading("Desk").waitFor();
+  assert.equal(page.url(), `${server.url}/p/home/Desk`);
+  assertNoFaults(page);
+});
+
+test("files are selected, copied, cut and pasted", async () => {
+  await openFolder("Shelf", ["Zoo/kept.txt", "a 10.txt", "A 9.txt", "b.txt"]);
+  const names = await page.locator(".line .name a").allInnerTexts();
+  assert.deepEqual(names, ["Zoo", "A 9.txt", "a 10.txt", "b.txt"], "as people sort");
+  await press("Control+a");
+  await page.getByRole("toolbar", { name: "4 selected" }).waitFor();
+  await press("Escape", "Home", "ArrowDown", "Shift+ArrowDown");
+  await page.getByRole("toolbar", { name: "2 selected" }).waitFor();
+  await press("Control+c", "Home", "Enter");
+  await link("kept.txt").waitFor();
+  await press("Control+v");
+  await link("a 10.txt").waitFor();
+  await press("'", "k", "e");
+  await picked("kept.txt");
+  await press("Control+x", "Backspace");
+  await link("b.txt").waitFor();
+  await press("Control+v");
+  await page.getByText("Moved to “Shelf”").waitFor();
+  await page.getByText("5 items").waitFor();
+  assertNoFaults(page);
+});
+
+test("a file is seen, downloaded and shared, and its folder in the past", async () => {
+  await openFolder("Post", ["a.txt", "b.txt"]);
+  await press("ArrowDown", "Space");
+  await page.getByRole("dialog", { name: "a.txt" }).waitFor();
+  await press("ArrowRight");
+  await page.getByRole("dialog", { name: "b.txt" }).waitFor();
+  await press("Space");
+  await gone(page.getByRole("dialog"));
+  await picked("b.txt");
+  await press("i");
+  await heading("Versions").waitFor();
+  await press("i", "v");
+  await page.getByRole("listbox").waitFor();
+  await press("v");
+  await picked("b.txt");
+  await press("'", "a");
+  await picked("a.txt");
+  await press("Shift+F10");
+  await page.getByRole("menu", { name: "a.txt" }).waitFor();
+  const [download] = await Promise.all([page.waitForEvent("download"), press("d", "Enter")]);
+  assert.equal(download.suggestedFilename(), "a.txt");
+
+  await press("s");
+  await tabTo(page.getByRole("dialog", { name: "Share “a.txt”" }).getByRole("switch"), "Space");
+  await page.getByText("Link copied").waitFor();
+  await press("Escape");
+  await gone(page.getByRole("dialog"));
+  await press("h");
+  await page.getByText("In the past").waitFor();
+  await press("Escape");
+  await gone(page.getByText("In the past"));
+  assertNoFaults(page);
+});
+
+test("keys lead to other pages, and single letters can be turned off", async () => {
+  await openFolder("Far", ["needle.txt"]);
+  for (const [key, name] of Object.entries({ r: "Recent", d: "Devices", f: "home" })) {
+    await press("g", key);
+    await heading(name).waitFor();
+    assert.equal(await page.title(), `${name} · Larder`);
+  }
+  await press("Control+k");
+  await page.locator("dialog input:focus").waitFor();
+  await page.keyboard.type("needle");
+  await page.getByRole("option", { name: "needle.txt" }).waitFor();
+  await press("Alt+Enter");
+  await link("needle.txt").waitFor();
+
+  await press("?");
+  await tabTo(page.getByRole("switch", { name: "Single letters are commands" }), "Space");
+  await page.reload();
+  await link("needle.txt").waitFor();
+  await press("n", "v", "/", "g", "r", "ArrowDown", "F2");
+  await page.getByRole("textbox", { name: "New name" }).waitFor();
+  assert.equal(page.url(), `${server.url}/p/home/Far`);
+  assert.equal(await page.getByRole("dialog").count(), 0);
+  assertNoFaults(page);
+});
