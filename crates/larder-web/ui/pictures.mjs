@@ -1,78 +1,53 @@
-// Takes the pictures of the guide: `npm run pictures`. They show a real server with made-up files.
+// Takes a picture of each page, at both sizes and in both schemes: `npm run pictures`. They show a real
+// server with made-up files. All go to `pictures/`, which git ignores, and some to the guide. Arguments
+// choose pages.
 
-import { mkdir } from "node:fs/promises";
+import { copyFile, mkdir } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
 import { logIn, startBrowser } from "./tests/browser.mjs";
+import { during, moveIn, pages } from "./tests/household.mjs";
 import { startServer } from "./tests/server.mjs";
 
-const folder = fileURLToPath(new URL("../../../docs/guide/pictures/", import.meta.url));
-
-/** Skies and hills, as photos. */
-const scenes = [
-  ["#cfe6d3", "#86b894", "#1c4236"],
-  ["#f3d9b1", "#d18f5c", "#7a3b2e"],
-  ["#bfd7ea", "#6a94b8", "#27425e"],
-  ["#e9d5ea", "#a878ad", "#4f2f5c"],
-  ["#fbe3c0", "#c9a24a", "#5c4a1c"],
-  ["#d5e8e4", "#5fa39a", "#1d4a46"],
-];
-const documents = {
-  Renovation: [
-    "Budget.xlsx",
-    "Building permit.pdf",
-    "Call with the electrician.m4a",
-    "Kitchen plan v3.pdf",
-    "Measurements.csv",
-    "Notes.md",
-    "Offer Lindqvist.docx",
-    "Tile samples.zip",
-    "Invoices/2026-11 Tiles.pdf",
-    "Invoices/2026-12 Electrician.pdf",
-    "Plans/Ground floor.pdf",
-  ],
+const all = fileURLToPath(new URL("pictures/", import.meta.url));
+const guide = fileURLToPath(new URL("../../../docs/guide/pictures/", import.meta.url));
+/** The pages that the guide shows: in light on a desktop, and in dark on a phone. */
+const ofGuide = {
+  "desktop-light": ["files", "photos", "look-back", "share", "health"],
+  "phone-dark": ["photos"],
 };
+const chosen = process.argv.slice(2);
+const isChosen = (name) => chosen.length === 0 || chosen.includes(name);
 
-async function photo(page, [sky, hill, ground]) {
-  await page.setViewportSize({ width: 1200, height: 800 });
-  await page.setContent(`<svg viewBox="0 0 300 200" style="position:fixed;inset:0">
-    <path d="M0 0h300v200H0z" fill="${sky}"/><circle cx="215" cy="55" r="20" fill="#fffdf2"/>
-    <path d="M0 150Q75 90 150 140T300 120V200H0z" fill="${hill}"/>
-    <path d="M0 175Q100 140 190 170T300 160V200H0z" fill="${ground}"/></svg>`);
-  return page.screenshot({ type: "jpeg" });
+async function take(page, name, size) {
+  if (!isChosen(name)) return;
+  await page.mouse.move(0, 0);
+  await page.waitForTimeout(400);
+  await page.waitForFunction(() =>
+    [...document.images].every((image) => image.complete || image.loading === "lazy"),
+  );
+  for (const colorScheme of ["light", "dark"]) {
+    await page.emulateMedia({ colorScheme });
+    const path = `${all}${name}-${size}-${colorScheme}.png`;
+    await page.screenshot({ path });
+    if (ofGuide[`${size}-${colorScheme}`]?.includes(name))
+      await copyFile(path, `${guide}${name}-${size}.png`);
+  }
 }
 
-const server = await startServer();
-const browser = await startBrowser();
+await mkdir(all, { recursive: true });
+const [server, browser] = await Promise.all([startServer(), startBrowser()]);
 try {
-  const anna = await server.addUser("anna", "owner");
-  const studio = await browser.open("about:blank");
-  await server.send("MKCOL", "/dav/home/Renovation", { by: anna });
-  for (const part of ["Invoices", "Plans", "Site photos"])
-    await server.send("MKCOL", `/dav/home/Renovation/${encodeURI(part)}`, { by: anna });
-  for (const name of documents.Renovation) {
-    const body = "x".repeat(2000 + name.length * 7919);
-    await server.send("PUT", `/dav/home/Renovation/${encodeURI(name)}`, { body, by: anna });
-  }
-  for (const [at, scene] of scenes.entries()) {
-    const body = await photo(studio, scene);
-    await server.send("PUT", `/dav/home/Renovation/Site%20photos/Day%20${at + 1}.jpg`, { body, by: anna });
-    if (at === 0) await server.send("PUT", "/dav/home/Renovation/Front%20door.jpg", { body, by: anna });
-  }
-  await mkdir(folder, { recursive: true });
-  for (const [size, scheme] of [
-    ["desktop", "light"],
-    ["phone", "dark"],
-  ]) {
-    const page = await browser.open(server.url, { size, scheme });
+  const { anna, link } = await moveIn(server, browser);
+  for (const size of ["desktop", "phone"]) {
+    const page = await browser.open(link, { size });
+    await take(page, "link", size);
+    await page.goto(server.url);
+    await page.getByLabel("Password").waitFor();
+    await take(page, "start", size);
     await logIn(page, anna);
-    const take = async (name, path, isReady) => {
-      await page.goto(`${server.url}/p/home/${path}`);
-      await isReady(page).waitFor();
-      await page.waitForLoadState("networkidle");
-      await page.screenshot({ path: `${folder}${name}-${size}.png` });
-    };
-    await take("files", "Renovation", (page) => page.getByText("Notes.md", { exact: true }));
-    await take("photos", "Renovation/Site%20photos?view=wall", (page) => page.locator("img").first());
+    for (const [name, one] of Object.entries(pages)) {
+      if (isChosen(name)) await during(page, one, () => take(page, name, size));
+    }
   }
 } finally {
   await browser.close();
