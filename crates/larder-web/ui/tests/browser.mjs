@@ -67,8 +67,8 @@ export async function assertAccessible(page, rules) {
   const known = await debug.send("Runtime.evaluate", { expression: `"axe" in window` });
   const options = JSON.stringify({ resultTypes: ["violations"], runOnly: rules });
   const library = known.result.value ? "" : axe;
-  const expression = `${library}; axe.run(${options}).then(({ violations }) => violations.map(({ id, nodes }) =>
-    id + ": " + nodes.map((node) => node.html).join(" ")))`;
+  const expression = `${library}; axe.run(${options}).then(({ violations }) =>
+    violations.map(({ id, nodes }) => id + ": " + nodes.map((node) => node.html).join(" ")))`;
   const { result } = await debug.send("Runtime.evaluate", {
     expression,
     awaitPromise: true,
