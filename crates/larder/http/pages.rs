@@ -5,6 +5,7 @@ use super::auth::refusal::refused;
 use super::auth::sender;
 use super::proxy::Client;
 use super::proxy::base_path::BasePath;
+use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -14,6 +15,7 @@ use larder_core::Result;
 use larder_drive::{Drive, Usage};
 use larder_gate::Coding;
 use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -124,10 +126,20 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
     // Fonts are compressed already.
     let accepted = headers.get_all(header::ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes);
     let coding = Coding::accepted(accepted).filter(|_| !asset.media.starts_with("font/"));
-    match coding.map(|coding| (coding.name(), coding.compressed(asset.bytes))) {
+    match coding.map(|coding| (coding.name(), compressed(uri.path(), asset.bytes, coding))) {
         Some((name, Ok(bytes))) => (about, policy, [(header::CONTENT_ENCODING, name)], bytes).into_response(),
         _ => (about, policy, asset.bytes).into_response(),
     }
+}
+
+/// Compresses a file of the app once for all requests: strangers can ask for it, and some have megabytes.
+fn compressed(path: &str, bytes: &[u8], coding: Coding) -> Result<Bytes> {
+    static KEPT: parking_lot::Mutex<BTreeMap<(String, &str), Bytes>> =
+        parking_lot::Mutex::new(BTreeMap::new());
+    Ok(match KEPT.lock().entry((path.trim_start_matches('/').to_owned(), coding.name())) {
+        Entry::Occupied(known) => known.get().clone(),
+        Entry::Vacant(new) => new.insert(coding.compressed(bytes)?.into()).clone(),
+    })
 }
 
 async fn options() -> Response {

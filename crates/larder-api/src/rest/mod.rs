@@ -9,7 +9,7 @@
 //! - `create`, `change` and `page` do what many handlers need: create something once, change what the client
 //!   has read, and return a list in pages. `words` lists the words in JSON values.
 //! - `jobs` lets long changes go on after their request.
-//! - `server` describes the server to strangers.
+//! - `server` describes the server to strangers, and its health to admins.
 //! - `messages` lists the types that devices and commands use, too.
 //! - `openapi` and `docs_page` describe the endpoints, with the forms of `parameters`. `known_query` refuses
 //!   others.

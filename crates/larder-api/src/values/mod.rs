@@ -2,6 +2,7 @@
 
 pub(crate) mod author;
 pub(crate) mod entry;
+pub(crate) mod health;
 pub(crate) mod pins;
 pub(crate) mod report;
 pub(crate) mod time;

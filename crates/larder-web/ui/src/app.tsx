@@ -8,10 +8,11 @@ import type { Problem } from "./api/call";
 import { saveDrafts } from "./documents/left";
 import { FilesPage } from "./files/files-page";
 import { Frame } from "./frame/frame";
+import { onKeyDown } from "./frame/keys";
 import { loadProjects, projects } from "./frame/projects";
 import { DialogHost } from "./parts/dialog";
 import { MenuHost } from "./parts/menu";
-import { MessageHost, attempt, reportProblem, undoLast } from "./parts/messages";
+import { MessageHost, attempt, reportProblem } from "./parts/messages";
 import { Failed } from "./parts/states";
 import { FirstPasswordPage } from "./session/first-password";
 import { LogInAgain, LogInPage } from "./session/log-in";
@@ -73,7 +74,7 @@ export function App() {
 }
 
 function Page() {
-  onMount(() => attempt(async () => (await loadProjects(), greet())));
+  onMount(() => attempt(async () => (projects().length || (await loadProjects()), greet())));
   onMount(() => attempt(async () => void (await Promise.all([loadLinks(), loadStars(), loadPreferences()]))));
   onMount(() => attempt(saveDrafts));
   createEffect(() => {
@@ -93,11 +94,4 @@ function Page() {
       </Show>
     </Show>
   );
-}
-
-function onKeyDown(event: KeyboardEvent) {
-  const isInField = event.target instanceof HTMLInputElement || event.target instanceof HTMLTextAreaElement;
-  if (isInField || !(event.ctrlKey || event.metaKey) || event.key !== "z") return;
-  event.preventDefault();
-  undoLast();
 }

@@ -16,7 +16,7 @@ const phone = { size: "phone" };
 
 before(async () => {
   [server, browser, folder] = await Promise.all([
-    startServer(["--trusted-proxy", "127.0.0.1"]),
+    startServer("--trusted-proxy", "127.0.0.1"),
     startBrowser(),
     mkdtemp(join(tmpdir(), "larder-phone-")),
   ]);

@@ -15,7 +15,7 @@ let server, browser, folder, anna;
 
 before(async () => {
   [server, browser, folder] = await Promise.all([
-    startServer(["--trusted-proxy", "127.0.0.1"]),
+    startServer("--trusted-proxy", "127.0.0.1"),
     startBrowser(),
     mkdtemp(join(tmpdir(), "larder-uploads-")),
   ]);
@@ -211,6 +211,29 @@ test("a session that ends during an upload opens no window of the browser", asyn
   await heading(page, "Added 1 file").waitFor();
   await assertSame("Talk");
   assert.deepEqual([...new Set(challenges)], ['Session realm="Larder"']);
+  await page.close();
+});
+
+test("a folder that is dropped again after a crash sends only the rest", async () => {
+  const count = 200;
+  for (let at = 0; at < count; at++) await write(`Archive/${at % 40}/${at}.bin`, randomBytes(4000));
+  const first = await open();
+  await slowDown(first, 200_000);
+  await drop(first, "Archive");
+  await first.waitForResponse(() => first.sent.length > count / 2);
+  const debug = await first.context().newCDPSession(first);
+  debug.send("Page.crash").catch(() => {});
+  await first.waitForEvent("crash");
+  await first.context().close();
+  const found = await (await server.send("GET", "/api/search?q=.bin&limit=1000")).json();
+  const arrived = found.items.filter(({ path }) => path.startsWith("Archive/")).length;
+  assert.ok(arrived > 0 && arrived < count, `${arrived} have arrived`);
+
+  const page = await open();
+  await drop(page, "Archive");
+  await heading(page, /^Added/).waitFor();
+  assert.ok(page.sent.length <= count - arrived, `${page.sent.length} were sent after ${arrived}`);
+  await assertSame("Archive");
   await page.close();
 });
 

@@ -41,6 +41,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/openapi.json", OPEN),
     ("GET /api/docs", OPEN),
     ("GET /api/server", OPEN),
+    ("GET /api/server/status", ADMIN),
     ("GET /api/me", READ),
     ("POST /api/auth/login", PASSWORD),
     ("POST /api/auth/logout", OWN),

@@ -55,6 +55,12 @@ export function endProgress() {
   if (message()?.cancel) setMessage(undefined);
 }
 
+/** Shows a hint, or takes it away. The last change can still be undone. */
+export function say(text: string | undefined) {
+  if (text) show({ text });
+  else setMessage(undefined);
+}
+
 /** Shows why something failed. */
 export function reportProblem(error: unknown) {
   const isLost = error instanceof Problem && error.status === 0;

@@ -7,6 +7,7 @@ import { call, setCsrfToken, type Problem } from "../api/call";
 import { connect, disconnect } from "../api/events";
 import { forget, recall, remember } from "../api/offline";
 import type { Me, Server } from "../api/types";
+import { loadProjects } from "../frame/projects";
 import { signWithPasskey } from "./passkeys";
 
 /** `undefined` until it is known, `null` for nobody. */
@@ -54,8 +55,10 @@ export async function begin() {
   try {
     const about = setServer(await call<Server>("GET", "/api/server"));
     if (about.user !== last?.user.user) await forget();
-    if (about.user) enter(await call<Me>("GET", "/api/me"));
-    else setMe(null);
+    if (!about.user) return void setMe(null);
+    // The first page needs both. It asks for the projects again if they are missing.
+    const [own] = await Promise.all([call<Me>("GET", "/api/me"), loadProjects().catch(() => {})]);
+    enter(own);
   } catch (error) {
     if (!last || (error as Problem).status !== 0) throw error;
     setServer(last.about);

@@ -16,7 +16,6 @@ const [preferences, setPreferences] = createSignal<Preferences>({});
 export { preferences };
 
 apply(JSON.parse(localStorage.getItem("preferences") ?? "{}"));
-addEventListener("keydown", stopLetters, { capture: true });
 
 export async function loadPreferences() {
   apply(await call<Preferences>("GET", "/api/me/settings"));
@@ -32,10 +31,4 @@ function apply({ look, language, letter_keys }: Preferences) {
   localStorage.setItem("preferences", JSON.stringify(preferences()));
   document.documentElement.dataset.look = look ?? "system";
   if (language === "en" || language === "de") setLanguage(language);
-}
-
-function stopLetters(event: KeyboardEvent) {
-  const isLetter = /^\S$/.test(event.key) && !event.ctrlKey && !event.metaKey && !event.altKey;
-  const isTyped = (event.target as Element).closest?.("input, textarea, [role=menu]");
-  if (preferences().letter_keys === false && isLetter && !isTyped) event.stopPropagation();
 }
