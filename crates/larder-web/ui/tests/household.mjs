@@ -90,7 +90,7 @@ export async function moveIn(server, browser) {
 export async function chooseFirstPassword(server) {
   const password = "the admin's password";
   // The server ends the connections of the old password, so this is the first request, and keeps none.
-  await server.send("PUT", "/api/v1/password", { body: { password }, headers: { Connection: "close" } });
+  await server.send("PUT", "/api/me/password", { body: { password }, headers: { Connection: "close" } });
   server.admin.password = password;
 }
 

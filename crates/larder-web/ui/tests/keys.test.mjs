@@ -152,7 +152,9 @@ test("keys lead to other pages, and single letters can be turned off", async () 
   await link("needle.txt").waitFor();
 
   await press("?");
+  const stored = page.waitForResponse((answer) => answer.request().method() === "PATCH");
   await tabTo(page.getByRole("switch", { name: "Single letters are commands" }), "Space");
+  await stored;
   await page.reload();
   await link("needle.txt").waitFor();
   await press("n", "v", "/", "g", "r", "ArrowDown", "F2");

@@ -91,7 +91,7 @@ test("a password needs a passkey, until an admin removes the lost one", async ()
   const carla = { user: "carla", password: "a long password" };
   const body = { name: carla.user, password: carla.password, server_role: "admin" };
   await server.send("POST", "/api/users", { body });
-  await server.send("PUT", "/api/v1/password", { body: { password: "not the first one" } });
+  await server.send("PUT", "/api/me/password", { body: { password: "not the first one" } });
   const admin = await browser.open(`${server.url}/server`);
   await logIn(admin, carla);
   await admin.getByRole("button", { name: "Commands for ben" }).click();

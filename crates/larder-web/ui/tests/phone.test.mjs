@@ -130,7 +130,7 @@ test("a link logs one phone in, and the page notices it", async () => {
   await preview.getByText("This link was used or has ended.").waitFor();
 
   const secret = link.split("secret=")[1];
-  const audit = await (await server.send("GET", "/api/v1/audit?actor=anna")).text();
+  const audit = await (await server.send("GET", "/api/audit?actor=anna")).text();
   assert.match(audit, /log-in-link-used.*log-in-link-made/);
   assert.ok(secret.length > 40 && ![audit, own.url(), ...proxy.asked].some((text) => text.includes(secret)));
   [page, own].forEach(assertNoFaults);

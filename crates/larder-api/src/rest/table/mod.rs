@@ -40,6 +40,25 @@ const CHANGES: Endpoint = Endpoint::new("POST", "/api/projects/{project}/changes
     .returns::<update::FileResults>(200)
     .repeatable()
     .as_job();
+const SET_PASSWORD: Endpoint = Endpoint::new("PUT", "/api/me/password", Password, users::set_password)
+    .about("Changes the password of the caller, who is logged out in all other browsers.")
+    .takes::<users::OwnPassword>()
+    .returns::<users::ChangedPassword>(200)
+    .hashes();
+const AUDIT: Endpoint = Endpoint::new("GET", "/api/audit", AdminOr(ProjectAction::Manage), audit::list)
+    .about("Lists who changed users, tokens and projects, newest first.")
+    .query(&[
+        ("project", Text, "Only events about this project, which its owners may see, too."),
+        ("actor", Text, "Only what this user did."),
+        ("since", Time, "Only events since this time."),
+    ])
+    .lists::<audit::Event>();
+const REQUEST_FILE: Endpoint =
+    Endpoint::new("POST", "/api/projects/{project}/transfers", READ, transfers::request)
+        .about("Requests a file, whose transfer the caller can follow.")
+        .takes::<transfers::NewDownload>()
+        .returns::<transfers::RequestedDownload>(200)
+        .repeatable();
 
 pub(super) static ENDPOINTS: &[Endpoint] = &{
     let mut all = [OF_SYNC[0]; OTHERS.len() + OF_LOG_INS.len() + OF_SYNC.len()];
@@ -138,19 +157,10 @@ const OTHERS: &[Endpoint] = &[
         .returns::<tokens::TokenEntry>(200),
     Endpoint::new("DELETE", "/api/tokens/{id}", TokenEnd, tokens::remove)
         .about("Removes a device or an app password, which can then no longer log in."),
-    Endpoint::new("PUT", "/api/v1/password", Password, users::set_password)
-        .about("Changes the password of the caller, who is logged out in all other browsers.")
-        .takes::<users::OwnPassword>()
-        .returns::<users::ChangedPassword>(200)
-        .hashes(),
-    Endpoint::new("GET", "/api/v1/audit", AdminOr(ProjectAction::Manage), audit::list)
-        .about("Lists who changed users, tokens and projects, newest first.")
-        .query(&[
-            ("project", Text, "Only events about this project, which its owners may see, too."),
-            ("actor", Text, "Only what this user did."),
-            ("since", Time, "Only events since this time."),
-        ])
-        .lists::<audit::Event>(),
+    SET_PASSWORD,
+    SET_PASSWORD.formerly_at("/api/v1/password"),
+    AUDIT,
+    AUDIT.formerly_at("/api/v1/audit"),
     Endpoint::new("GET", "/api/projects", User, projects::list)
         .about("Lists the caller's projects, or all projects for an admin.")
         .query(&[("deleted", Flag, "`true` for those that can be restored.")])
@@ -213,11 +223,8 @@ const OTHERS: &[Endpoint] = &[
         .returns::<folder::EntriesFound>(200),
     CHANGES,
     CHANGES.formerly_at("/api/projects/{project}/files/update"),
-    Endpoint::new("POST", "/api/projects/{project}/files/download", READ, transfers::request)
-        .about("Requests a file, whose transfer the caller can follow.")
-        .takes::<transfers::NewDownload>()
-        .returns::<transfers::RequestedDownload>(200)
-        .repeatable(),
+    REQUEST_FILE,
+    REQUEST_FILE.formerly_at("/api/projects/{project}/files/download"),
     Endpoint::new("GET", "/api/projects/{project}/transfers", READ, transfers::list)
         .about("Lists the transfers of the caller, or of all members for an owner, newest first.")
         .query(&[("status", Word(&transfers::STATES), "Only those in this state.")])

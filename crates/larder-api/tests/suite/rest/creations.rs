@@ -68,7 +68,7 @@ fn creations(world: &World) -> [(&'static str, &'static str, Value); 13] {
             json!({ "schedule_type": "daily", "time_of_day": "3:30", "task": "scrub" }),
         ),
         ("ann", "/api/projects/{project}/changes", json!({ "deltas": [{ "op": "mkdir", "path": "new" }] })),
-        ("ann", "/api/projects/{project}/files/download", json!({ "file_path": "letter" })),
+        ("ann", "/api/projects/{project}/transfers", json!({ "file_path": "letter" })),
     ]
 }
 

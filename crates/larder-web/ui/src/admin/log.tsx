@@ -36,7 +36,7 @@ export function LogCard(props: { projects: Project[] }) {
   const load = () =>
     attempt(async () => {
       const query = { limit: pageSize, cursor: cursor() ?? undefined };
-      const page = await call<Page<Event>>("GET", "/api/v1/audit", { query });
+      const page = await call<Page<Event>>("GET", "/api/audit", { query });
       setEvents([...events(), ...page.items]);
       setCursor(page.next_cursor);
     });

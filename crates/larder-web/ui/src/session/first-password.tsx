@@ -43,7 +43,7 @@ export function FirstPasswordPage() {
     const form = new FormData(event.target as HTMLFormElement);
     try {
       const body = { password: next(), current_password: form.get("now") };
-      await call("PUT", "/api/v1/password", { body, isLogIn: true });
+      await call("PUT", "/api/me/password", { body, isLogIn: true });
       // The change has ended all sessions.
       await logIn(me()!.user, next());
       await begin();

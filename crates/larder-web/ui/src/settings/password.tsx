@@ -55,7 +55,7 @@ function ChangePassword(props: { onClose: () => void; onChanged: () => void }) {
 
   async function change(field: (name: string) => string) {
     const body = { password: next(), end_devices: field("devices") === "on" };
-    const changed = await callWithProof<{ devices: number }>("PUT", "/api/v1/password", field, body);
+    const changed = await callWithProof<{ devices: number }>("PUT", "/api/me/password", field, body);
     await loadMe();
     props.onClose();
     props.onChanged();
