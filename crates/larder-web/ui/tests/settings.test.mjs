@@ -103,7 +103,7 @@ test("each hour of the week has a speed of its own", async () => {
   const night = { window: "mon 00:00-01:00", up: 500_000, down: null };
   assert.deepEqual(await saved(() => page.getByRole("grid").press("Space")), [night, work]);
   await page.reload();
-  await page.getByRole("gridcell", { name: "Monday, 0:00", exact: true, selected: true }).waitFor();
+  await page.getByRole("gridcell", { name: "Monday, 0:00, Speed 1", exact: true, selected: true }).waitFor();
   await assertAccessible(page);
   const always = await saved(() => page.getByRole("button", { name: "All week" }).click());
   assert.deepEqual(always, [{ ...night, window: "00:00-24:00" }]);

@@ -95,13 +95,13 @@ export function WeekGrid(props: WeekGridProps) {
               {(hour) => {
                 const place = row() * 24 + hour;
                 const speed = () => hours()[place]!;
+                const name = () => (speed() === free ? "" : `, ${props.nameOf(speed())}`);
                 return (
                   <span
                     id={`hour-${place}`}
                     role="gridcell"
-                    aria-label={`${weekday(day)}, ${hour}:00`}
+                    aria-label={`${weekday(day)}, ${hour}:00${name()}`}
                     aria-selected={speed() !== free}
-                    title={speed() === free ? undefined : props.nameOf(speed())}
                     classList={{ at: at() === place }}
                     data-hour={place}
                     data-shade={speed() % 3}
