@@ -33,7 +33,7 @@ const FILES: [(&str, Row); 8] = [
     ("DELETE {door}/{project}/{file}", [401, 403, 204, 204, 404, 404, 401, 401, 403]),
 ];
 /// All other requests.
-const OTHERS: [(&str, Row); 24] = [
+const OTHERS: [(&str, Row); 28] = [
     ("PROPFIND /dav/", [401, 207, 207, 207, 207, 207, 401, 401, 207]),
     // A project that the caller cannot see is another server.
     ("COPY /dav/home/source", [401, 403, 201, 201, 502, 502, 401, 401, 403]),
@@ -58,6 +58,10 @@ const OTHERS: [(&str, Row); 24] = [
     ("GET /p/home", [200; 9]),
     ("GET /assets/none", [404; 9]),
     ("GET /icon.svg", [200; 9]),
+    ("GET /icon-192.png", [200; 9]),
+    ("GET /icon-512.png", [200; 9]),
+    ("GET /manifest.webmanifest", [200; 9]),
+    ("GET /service-worker.js", [200; 9]),
     ("GET /healthz", [200; 9]),
     ("GET /favicon.ico", [204; 9]),
     // Any program on this machine may see these.
