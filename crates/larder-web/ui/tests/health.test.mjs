@@ -50,6 +50,7 @@ test("a check finds damaged files, and all is well once they are added again", a
   await damage(plan);
   await damage(secret);
   await page.getByRole("button", { name: "Check now and monthly" }).click();
+  await page.getByRole("button", { name: "Checking" }).waitFor();
   await page.getByRole("heading", { name: "One thing needs you" }).waitFor({ timeout: 60_000 });
   await page.getByText("2 files damaged").waitFor();
   await page.getByText("home/Plan.pdf").waitFor();

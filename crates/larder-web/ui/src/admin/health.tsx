@@ -1,6 +1,6 @@
 // Shows that the server is well, or what to do.
 
-import { For, Show, createEffect, createResource, onCleanup } from "solid-js";
+import { For, Show, createEffect, createResource, createSignal, onCleanup } from "solid-js";
 import { call } from "../api/call";
 import type { Page, Schedule, Schemas } from "../api/types";
 import { date, moment, number, size } from "../format";
@@ -69,14 +69,12 @@ async function load() {
   return { schedule, status: await call<Status>("GET", "/api/server/status") };
 }
 
-/** True from the request for a check until its end. `now` is the time of the server. */
-function isChecking(schedule: Schedule | undefined, now: string): boolean {
-  return Boolean(schedule?.running) || Date.parse(schedule?.next_run_at ?? "") <= Date.parse(now);
-}
-
 export function Health() {
   const [known, { refetch }] = createResource(load);
-  const isBusy = () => isChecking(known.latest!.schedule, known.latest!.status.activity.at(-1)!.until);
+  /** The run before the one that was asked for here. The server takes some seconds to begin another one. */
+  const [before, setBefore] = createSignal<string>();
+  const lastRun = () => known.latest!.schedule?.last_run_at ?? "";
+  const isBusy = () => known.latest!.schedule?.running || before() === lastRun();
   createEffect(() => {
     if (!known.latest) return;
     const timer = setTimeout(refetch, isBusy() ? periodOfCheck : period);
@@ -96,6 +94,7 @@ export function Health() {
       const { schedule_id } =
         known.latest!.schedule ?? (await call<Schedule>("POST", "/api/sync/schedule/create", { body }));
       await call("POST", `/api/sync/schedule/${schedule_id}/run`);
+      setBefore(lastRun());
       await refetch();
     });
 
