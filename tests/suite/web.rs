@@ -7,9 +7,31 @@ use std::process::Command;
 
 /// The longest time for the flows of a subject, in seconds.
 const LIMIT_S: u64 = 240;
+/// Runs a command in a new network namespace. Chromium ends all its requests when an interface comes or goes,
+/// and other tests add some. Without any but the loopback one, it would take itself for offline.
+const OWN_NETWORK: &str = r#"
+ip link set lo up
+ip link add near type veth peer name far
+for end in near far; do
+    ip link set $end addrgenmode none || true
+    ip link set $end up
+done
+ip address add 192.0.2.1/24 dev near
+exec "$@"
+"#;
 
 fn ui() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/larder-web/ui")
+}
+
+/// Returns a command for `program` in a network of its own, if this user can make one.
+fn in_own_network(program: &str) -> Option<Command> {
+    let command = |program: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-ec", OWN_NETWORK, "sh", program]);
+        command
+    };
+    command("true").output().is_ok_and(|tried| tried.status.success()).then(|| command(program))
 }
 
 /// Runs the flows of a subject.
@@ -20,7 +42,7 @@ fn check(subject: &str) {
     if let Some(why) = lacking(false, &["node", "chromium"]).or(missing) {
         return skip(&why);
     }
-    let mut command = Command::new("node");
+    let mut command = in_own_network("node").unwrap_or_else(|| Command::new("node"));
     command.current_dir(ui()).args(["--test", &format!("tests/{subject}.test.mjs")]);
     process::run(command.env("LARDER_BIN", env!("CARGO_BIN_EXE_larder")), LIMIT_S).ok();
 }
