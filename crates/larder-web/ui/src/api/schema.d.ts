@@ -4,6 +4,46 @@
  */
 
 export interface paths {
+    "/api/audit": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists who changed users, tokens and projects, newest first.
+         * @description Admins, and the owners of a project for what is about it.
+         */
+        get: operations["get_api_audit"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/challenge": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Returns a challenge, which a passkey can sign within 5 minutes.
+         * @description Anyone, also without logging in.
+         */
+        post: operations["post_api_auth_challenge"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/auth/identities": {
         parameters: {
             query?: never;
@@ -36,9 +76,49 @@ export interface paths {
         post?: never;
         /**
          * Unlinks one of them, and ends the sessions that began with it.
-         * @description Every user, with the password in the request. Sessions and tokens are refused.
+         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
          */
         delete: operations["delete_api_auth_identities_id"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/links": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Makes a link that logs another browser in: once, within 10 minutes. The last one ends.
+         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         */
+        post: operations["post_api_auth_links"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/links/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns whether a browser has logged in with the link.
+         * @description Every user, with the password or in a session. Tokens are refused.
+         */
+        get: operations["get_api_auth_links_id"];
+        put?: never;
+        post?: never;
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -55,9 +135,49 @@ export interface paths {
         put?: never;
         /**
          * Logs a browser in, which gets a cookie. The body has the password.
-         * @description Every user, with the password in the request. Sessions and tokens are refused.
+         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
          */
         post: operations["post_api_auth_login"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/login/link": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Logs a browser in with such a link.
+         * @description Anyone, also without logging in.
+         */
+        post: operations["post_api_auth_login_link"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/login/passkey": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Logs a browser in with a passkey.
+         * @description Anyone, also without logging in.
+         */
+        post: operations["post_api_auth_login_passkey"];
         delete?: never;
         options?: never;
         head?: never;
@@ -82,6 +202,94 @@ export interface paths {
         options?: never;
         head?: never;
         patch?: never;
+        trace?: never;
+    };
+    "/api/auth/passkey-need": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Sets whether the password needs a passkey beside it.
+         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
+         */
+        put: operations["put_api_auth_passkey_need"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/passkey-options": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Returns what a browser needs to make a passkey.
+         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         */
+        post: operations["post_api_auth_passkey_options"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/passkeys": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists the passkeys of the caller.
+         * @description Every user, with the password or in a session. Tokens are refused.
+         */
+        get: operations["get_api_auth_passkeys"];
+        put?: never;
+        /**
+         * Adds a passkey that a browser has made.
+         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         */
+        post: operations["post_api_auth_passkeys"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/passkeys/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Removes a passkey, and ends the sessions that began with it.
+         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         */
+        delete: operations["delete_api_auth_passkeys_id"];
+        options?: never;
+        head?: never;
+        /**
+         * Renames a passkey.
+         * @description Every user, with the password or in a session. Tokens are refused.
+         */
+        patch: operations["patch_api_auth_passkeys_id"];
         trace?: never;
     };
     "/api/auth/provider": {
@@ -159,12 +367,12 @@ export interface paths {
         put?: never;
         /**
          * Makes a secret for an authenticator app, which counts after the first code.
-         * @description Every user, with the password in the request. Sessions and tokens are refused.
+         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
          */
         post: operations["post_api_auth_totp"];
         /**
          * Makes the password enough for log-ins again.
-         * @description Every user, with the password in the request. Sessions and tokens are refused.
+         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
          */
         delete: operations["delete_api_auth_totp"];
         options?: never;
@@ -190,6 +398,182 @@ export interface paths {
         options?: never;
         head?: never;
         patch?: never;
+        trace?: never;
+    };
+    "/api/devices": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists devices with their state: the caller's own, or those of all users for an admin.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        get: operations["get_api_devices"];
+        put?: never;
+        /**
+         * Registers a device of the caller, which then logs in with its token.
+         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         */
+        post: operations["post_api_devices"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/devices/current/report": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Takes the state of the device that sends this, which was asked for it, and returns its orders.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        put: operations["put_api_devices_current_report"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/devices/current/runs": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Gives the device that sends this its next run, if that is due.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        post: operations["post_api_devices_current_runs"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/devices/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns a device with its state.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        get: operations["get_api_devices_id"];
+        put?: never;
+        post?: never;
+        /**
+         * Removes a device, which can then no longer log in. `current` is the one that sends this.
+         * @description Every user, with the password or in a session of the last 10 minutes. A token may end itself.
+         */
+        delete: operations["delete_api_devices_id"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/devices/{id}/folders": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists up to 1,000 folders in a folder, each with its size and its placement on a device.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        get: operations["get_api_devices_id_folders"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/devices/{id}/limits": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns how fast a device may be, over the week.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        get: operations["get_api_devices_id_limits"];
+        /**
+         * Sets how fast a device may be, unless an admin has limited it.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        put: operations["put_api_devices_id_limits"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/devices/{id}/orders": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Lets a device of the caller pause, resume, free space or settle a conflict, if it is online.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        post: operations["post_api_devices_id_orders"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/devices/{id}/rules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns the rules that say what a device keeps, shows and hides.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        get: operations["get_api_devices_id_rules"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        /**
+         * Lets a device always keep a folder, fetch its files when they are opened, or hide it.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        patch: operations["patch_api_devices_id_rules"];
         trace?: never;
     };
     "/api/docs": {
@@ -272,6 +656,50 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/jobs/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns how far a long change of the caller is, and its answer once it has ended.
+         * @description Owners and editors of the project that gets the file.
+         */
+        get: operations["get_api_jobs_id"];
+        put?: never;
+        post?: never;
+        /**
+         * Forgets a long change of the caller, and cancels it unless it has ended.
+         * @description Owners and editors of the project that gets the file.
+         */
+        delete: operations["delete_api_jobs_id"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/jobs/{id}/cancel": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Cancels a long change of the caller. Its answer says what it has done.
+         * @description Owners and editors of the project that gets the file.
+         */
+        post: operations["post_api_jobs_id_cancel"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/me": {
         parameters: {
             query?: never;
@@ -290,6 +718,74 @@ export interface paths {
         options?: never;
         head?: never;
         patch?: never;
+        trace?: never;
+    };
+    "/api/me/limits": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns how fast all devices of the caller together may be, over the week.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        get: operations["get_api_me_limits"];
+        /**
+         * Sets how fast all devices of the caller together may be, unless an admin has limited them.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        put: operations["put_api_me_limits"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/me/password": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Changes the password of the caller, who is logged out in all other browsers.
+         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
+         */
+        put: operations["put_api_me_password"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/me/settings": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns what pages have stored for the caller, such as the language.
+         * @description Every user, with the password or in a session. Tokens are refused.
+         */
+        get: operations["get_api_me_settings"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        /**
+         * Changes some of these settings, and returns all. Together, they may have 64 KiB.
+         * @description Every user, with the password or in a session. Tokens are refused.
+         */
+        patch: operations["patch_api_me_settings"];
         trace?: never;
     };
     "/api/openapi.json": {
@@ -434,7 +930,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Adds, replaces, deletes and renames files. Each change succeeds or fails alone.
+         * Adds, replaces, deletes and renames files: each alone, or all together.
          * @description Owners and editors of the project.
          */
         post: operations["post_api_projects_project_changes"];
@@ -536,6 +1032,7 @@ export interface paths {
         put?: never;
         /**
          * Requests a file, whose transfer the caller can follow.
+         * @deprecated
          * @description Members of the project.
          */
         post: operations["post_api_projects_project_files_download"];
@@ -555,7 +1052,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Adds, replaces, deletes and renames files. Each change succeeds or fails alone.
+         * Adds, replaces, deletes and renames files: each alone, or all together.
          * @deprecated
          * @description Owners and editors of the project.
          */
@@ -625,6 +1122,30 @@ export interface paths {
          * @description Owners of the project, and admins.
          */
         delete: operations["delete_api_projects_project_invites_id"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/projects/{project}/locks/{path}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Locks a file against other users for two minutes, or renews that lock, and describes the file.
+         * @description Owners and editors of the project.
+         */
+        put: operations["put_api_projects_project_locks_path"];
+        post?: never;
+        /**
+         * Ends that lock. Those of other users and of other programs stay.
+         * @description Owners and editors of the project.
+         */
+        delete: operations["delete_api_projects_project_locks_path"];
         options?: never;
         head?: never;
         patch?: never;
@@ -851,7 +1372,11 @@ export interface paths {
          */
         get: operations["get_api_projects_project_transfers"];
         put?: never;
-        post?: never;
+        /**
+         * Requests a file, whose transfer the caller can follow.
+         * @description Members of the project.
+         */
+        post: operations["post_api_projects_project_transfers"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1070,6 +1595,94 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/schedules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists the schedules of the caller, each with its next runs and its last result.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        get: operations["get_api_schedules"];
+        put?: never;
+        /**
+         * Makes a schedule for a folder of the caller's device, or, for admins, a task of the server.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        post: operations["post_api_schedules"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/schedules/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Removes a schedule, and cancels its run.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        delete: operations["delete_api_schedules_id"];
+        options?: never;
+        head?: never;
+        /**
+         * Stops a schedule and cancels its run, or lets it run again.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        patch: operations["patch_api_schedules_id"];
+        trace?: never;
+    };
+    "/api/schedules/{id}/reports": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Records how a run goes. 404 means that it was cancelled.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        post: operations["post_api_schedules_id_reports"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/schedules/{id}/runs": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Lets a schedule run now, once.
+         * @description Every user. To change something, an app password needs the scope `admin`.
+         */
+        post: operations["post_api_schedules_id_runs"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/search": {
         parameters: {
             query?: never;
@@ -1102,6 +1715,26 @@ export interface paths {
          * @description Anyone, also without logging in.
          */
         get: operations["get_api_server"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/server/status": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns whether the server is well, its space, and what it did during the last day.
+         * @description Admins.
+         */
+        get: operations["get_api_server_status"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1159,12 +1792,14 @@ export interface paths {
         };
         /**
          * Returns how fast all devices of the caller together may be.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         get: operations["get_api_sync_bandwidth_limit"];
         put?: never;
         /**
          * Sets how fast all devices of the caller together may be, unless an admin has limited them.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         post: operations["post_api_sync_bandwidth_limit"];
@@ -1185,6 +1820,7 @@ export interface paths {
         put?: never;
         /**
          * Gives the device that sends this its next run, if that is due.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         post: operations["post_api_sync_schedule_claim"];
@@ -1205,6 +1841,7 @@ export interface paths {
         put?: never;
         /**
          * Makes a schedule for a folder of the caller's device, or, for admins, a task of the server.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         post: operations["post_api_sync_schedule_create"];
@@ -1223,6 +1860,7 @@ export interface paths {
         };
         /**
          * Lists the schedules of the caller, each with its next runs and its last result.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         get: operations["get_api_sync_schedule_list"];
@@ -1246,6 +1884,7 @@ export interface paths {
         post?: never;
         /**
          * Removes a schedule, and cancels its run.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         delete: operations["delete_api_sync_schedule_id"];
@@ -1265,6 +1904,7 @@ export interface paths {
         put?: never;
         /**
          * Stops a schedule until it is enabled again, and cancels its run.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         post: operations["post_api_sync_schedule_id_disable"];
@@ -1285,6 +1925,7 @@ export interface paths {
         put?: never;
         /**
          * Lets a schedule run again.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         post: operations["post_api_sync_schedule_id_enable"];
@@ -1305,6 +1946,7 @@ export interface paths {
         put?: never;
         /**
          * Records how a run goes. 404 means that it was cancelled.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         post: operations["post_api_sync_schedule_id_report"];
@@ -1325,6 +1967,7 @@ export interface paths {
         put?: never;
         /**
          * Lets a schedule run now, once.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         post: operations["post_api_sync_schedule_id_run"];
@@ -1345,6 +1988,7 @@ export interface paths {
         put?: never;
         /**
          * Sets which folders a device shows and hides. Its other rules stay.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         post: operations["post_api_sync_selective_configure"];
@@ -1363,6 +2007,7 @@ export interface paths {
         };
         /**
          * Returns which folders a device shows and hides.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         get: operations["get_api_sync_selective_list_id"];
@@ -1383,6 +2028,7 @@ export interface paths {
         };
         /**
          * Lists the unfinished uploads of the caller.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         get: operations["get_api_sync_upload"];
@@ -1405,6 +2051,7 @@ export interface paths {
         put?: never;
         /**
          * Starts an upload that can be resumed, or returns an interrupted one of the same file.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         post: operations["post_api_sync_upload_start"];
@@ -1426,6 +2073,7 @@ export interface paths {
         post?: never;
         /**
          * Ends an upload and forgets what has arrived.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         delete: operations["delete_api_sync_upload_id"];
@@ -1445,6 +2093,7 @@ export interface paths {
         put?: never;
         /**
          * Stores a chunk, in any order. The last missing one publishes the file.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         post: operations["post_api_sync_upload_id_chunk_number"];
@@ -1463,6 +2112,7 @@ export interface paths {
         };
         /**
          * Returns how far an upload is.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         get: operations["get_api_sync_upload_id_progress"];
@@ -1485,6 +2135,7 @@ export interface paths {
         put?: never;
         /**
          * Renews an upload, and returns which chunks are missing.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         post: operations["post_api_sync_upload_id_resume"];
@@ -1540,6 +2191,130 @@ export interface paths {
          * @description Every user. An app password without the scope `admin` changes only itself.
          */
         patch: operations["patch_api_tokens_id"];
+        trace?: never;
+    };
+    "/api/tus": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Creates an upload for clients that know tus. Its metadata names the file.
+         * @description Owners and editors of the project that gets the file.
+         */
+        post: operations["post_api_tus"];
+        delete?: never;
+        /**
+         * Returns in headers what this server supports of the protocol tus 1.0.
+         * @description Anyone, also without logging in.
+         */
+        options: operations["options_api_tus"];
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/tus/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Ends an upload and forgets what has arrived.
+         * @description Owners and editors of the project that gets the file.
+         */
+        delete: operations["delete_api_tus_id"];
+        options?: never;
+        /**
+         * Returns in headers how much of an upload has arrived.
+         * @description Owners and editors of the project that gets the file.
+         */
+        head: operations["head_api_tus_id"];
+        /**
+         * Appends to an upload. Its last bytes publish the file.
+         * @description Owners and editors of the project that gets the file.
+         */
+        patch: operations["patch_api_tus_id"];
+        trace?: never;
+    };
+    "/api/uploads": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists the unfinished uploads of the caller.
+         * @description Owners and editors of the project that gets the file.
+         */
+        get: operations["get_api_uploads"];
+        put?: never;
+        /**
+         * Starts an upload that can be resumed, or returns an interrupted one of the same file.
+         * @description Owners and editors of the project that gets the file.
+         */
+        post: operations["post_api_uploads"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/uploads/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns how far an upload is.
+         * @description Owners and editors of the project that gets the file.
+         */
+        get: operations["get_api_uploads_id"];
+        put?: never;
+        post?: never;
+        /**
+         * Ends an upload and forgets what has arrived.
+         * @description Owners and editors of the project that gets the file.
+         */
+        delete: operations["delete_api_uploads_id"];
+        options?: never;
+        head?: never;
+        /**
+         * Renews an upload, and returns which chunks are missing.
+         * @description Owners and editors of the project that gets the file.
+         */
+        patch: operations["patch_api_uploads_id"];
+        trace?: never;
+    };
+    "/api/uploads/{id}/chunks/{number}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Stores a chunk, in any order. The last missing one publishes the file.
+         * @description Owners and editors of the project that gets the file.
+         */
+        post: operations["post_api_uploads_id_chunks_number"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/api/users": {
@@ -1603,6 +2378,7 @@ export interface paths {
         };
         /**
          * Lists who changed users, tokens and projects, newest first.
+         * @deprecated
          * @description Admins, and the owners of a project for what is about it.
          */
         get: operations["get_api_v1_audit"];
@@ -1623,12 +2399,14 @@ export interface paths {
         };
         /**
          * Lists the caller's devices, or those of all users for an admin.
+         * @deprecated
          * @description Every user. To change something, an app password needs the scope `admin`.
          */
         get: operations["get_api_v1_devices"];
         put?: never;
         /**
          * Registers a device of the caller, which then logs in with its token.
+         * @deprecated
          * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
          */
         post: operations["post_api_v1_devices"];
@@ -1650,6 +2428,7 @@ export interface paths {
         post?: never;
         /**
          * Removes a device, which can then no longer log in. `current` is the one that sends this.
+         * @deprecated
          * @description Every user, with the password or in a session of the last 10 minutes. A token may end itself.
          */
         delete: operations["delete_api_v1_devices_id"];
@@ -1668,7 +2447,8 @@ export interface paths {
         get?: never;
         /**
          * Changes the password of the caller, who is logged out in all other browsers.
-         * @description Every user, with the password in the request. Sessions and tokens are refused.
+         * @deprecated
+         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
          */
         put: operations["put_api_v1_password"];
         post?: never;
@@ -1689,12 +2469,14 @@ export interface paths {
         put?: never;
         /**
          * Creates an upload for clients that know tus. Its metadata names the file.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         post: operations["post_api_v1_tus"];
         delete?: never;
         /**
          * Returns in headers what this server supports of the protocol tus 1.0.
+         * @deprecated
          * @description Anyone, also without logging in.
          */
         options: operations["options_api_v1_tus"];
@@ -1714,17 +2496,20 @@ export interface paths {
         post?: never;
         /**
          * Ends an upload and forgets what has arrived.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         delete: operations["delete_api_v1_tus_id"];
         options?: never;
         /**
          * Returns in headers how much of an upload has arrived.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         head: operations["head_api_v1_tus_id"];
         /**
          * Appends to an upload. Its last bytes publish the file.
+         * @deprecated
          * @description Owners and editors of the project that gets the file.
          */
         patch: operations["patch_api_v1_tus_id"];
@@ -1734,6 +2519,36 @@ export interface paths {
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
+        /** @description What the server did during some time. */
+        Activity: {
+            /**
+             * Format: u-int64
+             * @description The requests that got a status from 500 on.
+             */
+            errors: number;
+            /**
+             * Format: u-int64
+             * @description The bytes received from clients.
+             */
+            received: number;
+            /** Format: u-int64 */
+            requests: number;
+            /**
+             * Format: u-int64
+             * @description The bytes sent to them.
+             */
+            sent: number;
+            /**
+             * Format: date-time
+             * @description The end of that time.
+             */
+            until: string;
+            /**
+             * Format: u-int64
+             * @description The bytes of all files at the end.
+             */
+            used: number;
+        };
         /** @description A user who was added. */
         AddedUser: components["schemas"]["User"] & {
             /** @description The password, if the server generated it. No other answer contains it. */
@@ -1829,10 +2644,22 @@ export interface components {
             /** @description The secret. No other answer contains it. */
             token: string;
         };
+        /** @description A link that was made. */
+        CreatedLogInLink: components["schemas"]["LogInLinkEntry"] & {
+            /** @description Its secret. No other answer contains it. The web app logs in at `/#user=USER&secret=SECRET`. */
+            secret: string;
+        };
         /** @description A new share link. */
         CreatedShare: components["schemas"]["Share"] & {
             /** @description The secret, as in the link. */
             token: string;
+        };
+        /** @description The password that a session sends again. The server above this API checks it, like that of a log-in. */
+        CurrentPassword: {
+            /** @description The code or the signature of a passkey beside it, if the user needs one. */
+            current_code?: string | null;
+            /** @description The present password, in a session. */
+            current_password?: string | null;
         };
         /** @description How many files were deleted again. */
         DeletedAgain: {
@@ -1905,6 +2732,36 @@ export interface components {
             until?: string | null;
         };
         /** @description A device. */
+        Device: {
+            /** @description True for the device that sent the request. */
+            current: boolean;
+            /** @description 16 hexadecimal digits. */
+            id: string;
+            /**
+             * Format: date-time
+             * @description When it was last online, to some minutes; null if it never was.
+             */
+            last_seen_at?: string | null;
+            /**
+             * Format: date-time
+             * @description When it was registered.
+             */
+            made: string;
+            name: string;
+            /** @description True while it is connected, and follows the changes of a project. */
+            online: boolean;
+            state?: components["schemas"]["DeviceState"] | null;
+            /** @description The user for whom it acts. */
+            user: string;
+        };
+        /**
+         * @description What a user lets a device do: `pause` or `resume` everything or the fetch of a file, `cancel` that fetch,
+         *     `free` the space of what need not stay, or settle a conflict with `keep_local`, `keep_server` or
+         *     `keep_both`.
+         * @enum {string}
+         */
+        DeviceAction: "pause" | "resume" | "cancel" | "free" | "keep_local" | "keep_server" | "keep_both";
+        /** @description A device. */
         DeviceEntry: {
             /** @description True for the device that sent the request. */
             current: boolean;
@@ -1918,6 +2775,96 @@ export interface components {
             name: string;
             /** @description The user for whom it acts. */
             user: string;
+        };
+        /** @description An order for a device. */
+        DeviceOrder: {
+            /** @description What to do. */
+            action: components["schemas"]["DeviceAction"];
+            /**
+             * Format: u-int64
+             * @description The id of the file; null for the whole project.
+             */
+            file?: number | null;
+        };
+        /** @description The answer to a report. A device that gets orders carries them out, and reports again. */
+        DeviceOrders: {
+            /** @description The orders, oldest first. Each is in one answer only. */
+            orders: components["schemas"]["DeviceOrder"][];
+        };
+        /** @description The state of a device in one project. */
+        DeviceReport: {
+            /** @description Up to 10 of them. */
+            conflict_files: components["schemas"]["ReportedConflict"][];
+            /**
+             * Format: u-int64
+             * @description The number of files that were changed both there and elsewhere.
+             */
+            conflicts: number;
+            /** @description Up to 10 of them. */
+            fetch_files: components["schemas"]["ReportedFetch"][];
+            /**
+             * Format: u-int64
+             * @description The number of files that it is fetching.
+             */
+            fetches: number;
+            /**
+             * Format: u-int64
+             * @description The free space of its disk, in bytes.
+             */
+            free_bytes: number;
+            /**
+             * Format: u-int64
+             * @description What the device stores of the project, in bytes.
+             */
+            kept_bytes: number;
+            /**
+             * Format: u-int64
+             * @description The number in the event that asked for the report.
+             */
+            number: number;
+            /** @description True if it pauses what it sends, what it fetches, or both. */
+            paused: boolean;
+            /** @description The operating system, such as `Debian GNU/Linux 13 (trixie)`. */
+            system: string;
+            /**
+             * Format: u-int64
+             * @description The number of changes that it has not sent yet.
+             */
+            unsent: number;
+        };
+        /** @description The state of a device, in all projects that it has mounted or published. */
+        DeviceState: {
+            /**
+             * Format: u-int64
+             * @description The number of files that were changed both there and elsewhere.
+             */
+            conflicts: number;
+            /**
+             * Format: u-int64
+             * @description The number of files that it is fetching.
+             */
+            fetches: number;
+            /**
+             * Format: u-int64
+             * @description The free space of its disk, in bytes.
+             */
+            free_bytes: number;
+            /**
+             * Format: u-int64
+             * @description What it stores, in bytes.
+             */
+            kept_bytes: number;
+            /** @description True if it pauses something. */
+            paused: boolean;
+            /** @description The projects, with some of these files. */
+            projects: components["schemas"]["ProjectOnDevice"][];
+            /** @description The operating system. */
+            system: string;
+            /**
+             * Format: u-int64
+             * @description The number of changes that it has not sent yet.
+             */
+            unsent: number;
         };
         /** @description A run that is due. Its lease ends five minutes after the last report. */
         DueRun: {
@@ -2019,6 +2966,11 @@ export interface components {
         };
         /** @description Changes of files. */
         FileChanges: {
+            /**
+             * @description True to make all of them in one commit, or none: the problem of one is then that of the request. Only
+             *     for `delete` and `rename` within the project, with paths of which none is in another one.
+             */
+            atomic?: boolean | null;
             /** @description 1 to 1,000 changes, which are made in this order. */
             deltas: components["schemas"]["FileChange"][];
         };
@@ -2048,6 +3000,11 @@ export interface components {
             modified_at: string;
             /** @description The last name of the path; empty for the project itself. */
             name: string;
+            /**
+             * @description The devices of the caller whose rules always keep it. They may not have fetched it yet. It is missing
+             *     if there are none, and in events.
+             */
+            on_devices?: components["schemas"]["PinningDevice"][];
             /** @description The path in the project, such as `Photos/beach.jpg`. */
             path: string;
             /** @description The permissions of the caller: `read`, `write`. */
@@ -2062,6 +3019,12 @@ export interface components {
              * @description The size in bytes; 0 for a folder.
              */
             size: number;
+            /**
+             * Format: u-int64
+             * @description The size of all files in and below a folder, in bytes. Only the description of one present folder with
+             *     up to 20,000 files and folders has it; otherwise it is null.
+             */
+            total_size?: number | null;
             /** @enum {string} */
             type: "file" | "folder" | "symlink" | "special";
             /**
@@ -2220,6 +3183,12 @@ export interface components {
             /** @description The number of entries of the folder. */
             total: number;
         };
+        /**
+         * @description How a device treats a folder: it always keeps a `pinned` one, fetches the files of one that is `on-demand`
+         *     when they are opened, and hides an `excluded` one.
+         * @enum {string}
+         */
+        FolderPlacement: "pinned" | "on-demand" | "excluded";
         /** @description What a search has found. */
         FoundFiles: {
             /** @description First those whose names begin with the text, and within these the ones that changed last. */
@@ -2279,12 +3248,50 @@ export interface components {
              */
             uses: number;
         };
+        /** @description How far a long change is. */
+        JobState: {
+            /** @description The body that the request would have had: the result, or a problem. */
+            answer?: unknown;
+            /**
+             * Format: u-int64
+             * @description The number of files and folders that it has reached.
+             */
+            done: number;
+            /** @description Names the job in `/api/jobs/{id}`. */
+            id: string;
+            /**
+             * Format: u-int16
+             * @description The status that the request would have had; null until the job has ended.
+             */
+            status?: number | null;
+        };
+        /** @description What a scrub has found. */
+        LastScrub: {
+            /**
+             * Format: u-int64
+             * @description The bytes that it read.
+             */
+            checked: number;
+            /** @description Up to 20 of them, from projects of the caller only, each as `PROJECT/PATH`. */
+            damaged: string[];
+            /** @description The number of damaged files. */
+            damaged_files: number;
+            /** Format: date-time */
+            ended_at: string;
+        };
         /** @description A user who is being removed. */
         LeavingUser: {
             /** @description The name. */
             name: string;
             /** @enum {string} */
             state: "active" | "disabled" | "leaving";
+        };
+        /** @description A log-in with a link. */
+        LinkLogIn: {
+            /** @description Its secret. */
+            secret: string;
+            /** @description The user who has made the link. */
+            user: string;
         };
         /** @description An identity at the provider with which the user can log in. */
         LinkedLogIn: {
@@ -2302,12 +3309,26 @@ export interface components {
         };
         /** @description The credentials for a log-in. The server above this API checks it, and passes the request on for the user. */
         LogIn: {
-            /** @description A code of the authenticator app, or a recovery code, if the user has a second factor. */
+            /** @description A code of the authenticator app, a recovery code or the signature of a passkey, if the user needs one. */
             code?: string | null;
             /** @description The password. */
             password: string;
             /** @description The name of the user. */
             user: string;
+        };
+        /** @description A link that logs a browser in. */
+        LogInLinkEntry: {
+            /** @description The address of that browser. */
+            address?: string | null;
+            /**
+             * Format: date-time
+             * @description When it ends.
+             */
+            expires: string;
+            /** @description 16 hexadecimal digits. */
+            id: string;
+            /** @description True once a browser has logged in with it. */
+            used: boolean;
         };
         /** @description The OpenID provider with which people can log in. Both fields are null if there is none. */
         LogInProvider: {
@@ -2332,6 +3353,10 @@ export interface components {
              *     session.
              */
             csrf_token?: string | null;
+            /** @description True if the password needs a passkey beside it, or a code if `totp` is true. */
+            needs_passkey: boolean;
+            /** @description The number of passkeys. */
+            passkeys: number;
             /**
              * Format: u-int64
              * @description The most bytes in the projects that the user pays for; null without a limit, and for credentials that
@@ -2342,6 +3367,7 @@ export interface components {
             scopes: "read" | "write" | "admin";
             /** @enum {string} */
             server_role: "admin" | "user";
+            storage?: components["schemas"]["UserStorage"] | null;
             /** @description True if the user needs a code of an authenticator app to log in. */
             totp: boolean;
             /**
@@ -2488,10 +3514,29 @@ export interface components {
             /** @description The name of the user. */
             user: string;
         };
+        /** @description An order for a device. */
+        NewOrder: {
+            action: components["schemas"]["DeviceAction"];
+            /** @description The id of a fetch or of a conflict in `project`, as the device has reported it. */
+            file?: string | null;
+            /** @description The id or the name of the project; all projects without it. */
+            project?: string | null;
+        };
         /** @description The new owner of a project. */
         NewOwner: {
             /** @description The name of the user. */
             user: string;
+        };
+        /** @description A passkey that a browser has made. Bytes are in base64url. */
+        NewPasskey: {
+            /** @description The `attestationObject`. */
+            attestation: string;
+            /** @description The `clientDataJSON`. */
+            client_data: string;
+            /** @description The `rawId`. */
+            credential: string;
+            /** @description A name for the list: 1 to 64 bytes. */
+            name: string;
         };
         /** @description A project to add. */
         NewProject: {
@@ -2588,6 +3633,11 @@ export interface components {
             /** @description The file or folder in the project; an empty text for the whole project. */
             path: string;
         };
+        /** @description Speeds to set. They replace all that were set before. */
+        NewSpeeds: {
+            /** @description Up to 168 windows. Where they overlap, the last one applies. Outside of all, there is no limit. */
+            windows: components["schemas"]["SpeedWindow"][];
+        };
         /** @description The secret for an authenticator app. No other answer contains it. */
         NewTotp: {
             /** @description The secret in Base32, for people who type it. */
@@ -2675,6 +3725,8 @@ export interface components {
              * @description When the upload ends, unless it is resumed.
              */
             expires_at: string;
+            /** @description 32 hexadecimal digits. */
+            id: string;
             /** @description The path in the project; empty for a part that is joined with others later. */
             path: string;
             /** @description The id of the project. */
@@ -2689,15 +3741,78 @@ export interface components {
              * @description The size of the file, in bytes.
              */
             total_size: number;
-            /** @description 32 hexadecimal digits. */
+            /** @description The same, for earlier clients. */
             upload_id: string;
         };
         /** @description A new password of the caller. */
         OwnPassword: {
-            /** @description True to remove all devices and app passwords of the user, and the links to accounts at a provider. */
+            /** @description The code or the signature of a passkey beside it, if the user needs one. */
+            current_code?: string | null;
+            /** @description The present password, in a session. */
+            current_password?: string | null;
+            /** @description True to remove all devices, app passwords and passkeys, and the links to accounts at a provider. */
             end_devices?: boolean;
             /** @description 8 to 1,024 bytes. */
             password: string;
+        };
+        /** @description Any values by their names. In a change, null removes one, and absent ones stay. */
+        PageSettings: {
+            [key: string]: unknown;
+        };
+        /** @description What a passkey signs. */
+        PasskeyChallenge: {
+            /** @description The `challenge` for the browser. */
+            challenge: string;
+        };
+        /** @description A change of a passkey. */
+        PasskeyChange: {
+            /** @description The new name: 1 to 64 bytes. */
+            name: string;
+        };
+        /** @description A passkey with which the user can log in. */
+        PasskeyEntry: {
+            /** @description 32 hexadecimal digits. */
+            id: string;
+            /**
+             * Format: date-time
+             * @description Its last use; null if there was none.
+             */
+            last_used?: string | null;
+            /**
+             * Format: date-time
+             * @description When it was added.
+             */
+            made: string;
+            /** @description The name that the user gave it. */
+            name: string;
+            /** @description The only origin at which it works, such as `https://drive.example`. */
+            origin: string;
+        };
+        /** @description A log-in with a passkey. */
+        PasskeyLogIn: {
+            /**
+             * @description `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, with dots between them.
+             *     Such a text also replaces the code of an authenticator app.
+             */
+            signature: string;
+        };
+        /** @description Whether the password needs a passkey. */
+        PasskeyNeed: {
+            /** @description The code or the signature of a passkey beside it, if the user needs one. */
+            current_code?: string | null;
+            /** @description The password, in a session. */
+            current_password?: string | null;
+            /** @description True if the password alone is not enough. */
+            needed: boolean;
+        };
+        /** @description What a browser needs to make a passkey. The passkey has to be discoverable, and to verify its user. */
+        PasskeyOptions: {
+            /** @description The `challenge`. */
+            challenge: string;
+            /** @description The ids for `excludeCredentials`. */
+            credentials: string[];
+            /** @description The `id` of the `user`. */
+            user_handle: string;
         };
         /** @description Paths to look up. */
         PathsToFind: {
@@ -2709,10 +3824,41 @@ export interface components {
             /** @description The name. */
             name: string;
         };
+        /** @description A device whose rules always keep a file. */
+        PinningDevice: {
+            /** @description The id of the device. */
+            id: string;
+            name: string;
+        };
         /** @description A file or folder, with its project. */
         PlacedEntry: components["schemas"]["FileEntry"] & {
             /** @description The id of the project. */
             project: string;
+        };
+        /** @description A folder, and how a device treats it. */
+        PlacedFolder: {
+            /** @description The id in the project. */
+            id: string;
+            /** @description The last name of the path. */
+            name: string;
+            /** @description The path in the project. */
+            path: string;
+            placement: components["schemas"]["FolderPlacement"];
+            /**
+             * Format: u-int64
+             * @description The size of all files below it, in bytes.
+             */
+            total_size: number;
+            /** @description False if it has too many files to count: then it has at least `total_size`. */
+            total_size_known: boolean;
+        };
+        /** @description The placement of a folder. Rules for paths below it, and patterns, keep their effect. */
+        PlacementChange: {
+            /** @description The path in the project; an empty text for the whole project. */
+            path: string;
+            placement: components["schemas"]["FolderPlacement"];
+            /** @description The id or the name of the project; `home` without it. */
+            project?: string | null;
         };
         Problem: {
             /** @description What to do */
@@ -2831,6 +3977,15 @@ export interface components {
              */
             resync: boolean;
         };
+        /** @description What a device reports about one project. */
+        ProjectOnDevice: {
+            /** @description Up to 10 files that were changed both there and elsewhere. */
+            conflicts: components["schemas"]["ReportedConflict"][];
+            /** @description Up to 10 files that it is fetching. */
+            fetches: components["schemas"]["ReportedFetch"][];
+            /** @description The id of the project. */
+            id: string;
+        };
         /** @description An OpenID provider. */
         Provider: {
             /** @description The display name. */
@@ -2874,11 +4029,48 @@ export interface components {
             /** @description The user for whom it acts. */
             user: string;
         };
+        /** @description A file that was changed both on a device and elsewhere. */
+        ReportedConflict: {
+            /** @description The path of the copy with the content of the device. */
+            copy: string;
+            /** @description The id of the copy, for orders. */
+            id: string;
+            /** @description The path of the file with the content of the server. */
+            path: string;
+        };
+        /** @description A file that a device is fetching. */
+        ReportedFetch: {
+            /**
+             * Format: u-int64
+             * @description The part of the file that the device has, in bytes.
+             */
+            bytes_transferred: number;
+            /** @description The id of the file, for orders. */
+            id: string;
+            /** @description The path in the project. */
+            path: string;
+            /** @description True if the device fetches it because a rule keeps it there. */
+            pinned: boolean;
+            /**
+             * Format: u-int64
+             * @description The mean speed over the last ten seconds.
+             */
+            speed_bytes_per_sec: number;
+            /** @description The state, in the words of transfers: `in_progress`, `pending` or `paused`. */
+            status: string;
+            /**
+             * Format: u-int64
+             * @description The size of the file.
+             */
+            total_bytes: number;
+        };
         /** @description A file that was requested. */
         RequestedDownload: {
-            /** @description The id of the transfer. */
+            /** @description The same, for earlier clients. */
             download_id: string;
             file: components["schemas"]["RequestedFile"];
+            /** @description The id of the transfer. */
+            id: string;
             /** @description Always true: a refusal is a problem. */
             success: boolean;
             transfer_info: components["schemas"]["TransferInfo"];
@@ -2950,6 +4142,23 @@ export interface components {
              */
             resume_from_chunk: number;
         };
+        /** @description A rule of a device. */
+        RuleEntry: {
+            /** @description The path that it is for; null for a pattern. */
+            path?: string | null;
+            placement: components["schemas"]["FolderPlacement"];
+            /** @description The rule as `larder admin rules` shows it, such as `exclude *.iso`. */
+            text: string;
+        };
+        /** @description The rules of a device in a project. */
+        RuleList: {
+            /** @description The id of the device. */
+            id: string;
+            /** @description The placement of the project itself, which applies unless a rule says otherwise. */
+            placement: components["schemas"]["FolderPlacement"];
+            /** @description The rules. The last one that matches a path applies. */
+            rules: components["schemas"]["RuleEntry"][];
+        };
         /** @description How a run ended. */
         RunResult: {
             /** @description Statistics: numbers by name. */
@@ -2960,6 +4169,11 @@ export interface components {
             error?: string | null;
             /** @description False if it failed. */
             success: boolean;
+        };
+        /** @description A change of a schedule. */
+        ScheduleChange: {
+            /** @description False stops it, and cancels its run. True lets it run again. */
+            enabled: boolean;
         };
         /** @description A schedule. */
         ScheduleEntry: {
@@ -2974,6 +4188,8 @@ export interface components {
             device_id?: string | null;
             /** @description False while it does not run. */
             enabled: boolean;
+            /** @description 16 hexadecimal digits. */
+            id: string;
             last_result?: components["schemas"]["RunResult"] | null;
             /**
              * Format: date-time
@@ -2995,7 +4211,7 @@ export interface components {
             resolve_conflicts?: "keep_both" | "keep_newest" | "keep_local" | "keep_server" | null;
             /** @description True while it runs. */
             running: boolean;
-            /** @description 16 hexadecimal digits. */
+            /** @description The same, for earlier clients. */
             schedule_id: string;
             /** @enum {string} */
             schedule_type: "daily" | "weekly" | "monthly" | "on_change";
@@ -3044,9 +4260,35 @@ export interface components {
             /** @description The name of the program: `Larder`. */
             name: string;
             provider?: components["schemas"]["Provider"] | null;
+            /** @description The URL under which people reach this server; null if the operator has named none. */
+            public_url?: string | null;
             /** @description The user who is logged in; null for a stranger. */
             user?: string | null;
             version: string;
+        };
+        /** @description What admins know of this server. */
+        ServerStatus: {
+            /** @description The last day, at most since the start, in quarters of an hour. The last one has not ended. */
+            activity: components["schemas"]["Activity"][];
+            /**
+             * Format: u-int64
+             * @description The approximate bytes that still fit on the disk.
+             */
+            available: number;
+            last_scrub?: components["schemas"]["LastScrub"] | null;
+            /**
+             * Format: date-time
+             * @description When the process started.
+             */
+            started_at: string;
+            /**
+             * Format: u-int64
+             * @description The bytes of the files of all projects, with deleted ones until their history ends.
+             */
+            used: number;
+            version: string;
+            /** @description What an admin has to deal with, the most urgent first. It is empty if all is well. */
+            warnings: ("missing_segments" | "damaged_files" | "incomplete_scrub" | "not_stored" | "low_space" | "certificate_ends" | "few_open_files")[];
         };
         /** @description A browser in which the user is logged in. */
         SessionEntry: {
@@ -3140,6 +4382,28 @@ export interface components {
             /** @description The password that it asks for, 8 to 1,024 bytes; null for none. */
             password?: string | null;
         };
+        /** @description The speeds at some times of the week. */
+        SpeedWindow: {
+            /**
+             * Format: u-int64
+             * @description The same for what is received from it.
+             */
+            down?: number | null;
+            /**
+             * Format: u-int64
+             * @description The most bytes that are sent to the server in a second, at least 1,024; null without a limit.
+             */
+            up?: number | null;
+            /** @description The times, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for always, in the time zone of the server. */
+            window: string;
+        };
+        /** @description The speeds of a user or of a device over the week. */
+        Speeds: {
+            /** @description The name of the user, or the id of the device. */
+            id: string;
+            /** @description The times with a limit. They do not overlap, and none goes beyond midnight. */
+            windows: components["schemas"]["SpeedWindow"][];
+        };
         /**
          * @description An upload that was started. The same request returns one that was interrupted, if it has `file_hash` or
          *     `modified_at`.
@@ -3155,6 +4419,8 @@ export interface components {
              * @description When the upload ends, unless it is resumed.
              */
             expires_at: string;
+            /** @description 32 hexadecimal digits. */
+            id: string;
             /** @description For `resume`. */
             resume_token: string;
             /**
@@ -3162,7 +4428,7 @@ export interface components {
              * @description The number of chunks. They are numbered from 0.
              */
             total_chunks: number;
-            /** @description 32 hexadecimal digits. */
+            /** @description The same, for earlier clients. */
             upload_id: string;
         };
         /** @description A new name. */
@@ -3343,6 +4609,8 @@ export interface components {
              */
             expires_at: string;
             file?: components["schemas"]["PublishedFile"] | null;
+            /** @description The id of the upload. */
+            id: string;
             /**
              * Format: double
              * @description From 0 to 100, with two decimals.
@@ -3377,6 +4645,8 @@ export interface components {
             email?: string | null;
             /** @description The name, which never changes. */
             name: string;
+            /** @description The number of passkeys. */
+            passkeys: number;
             /**
              * Format: u-int64
              * @description The most bytes in the projects that the user pays for; null without a limit.
@@ -3412,7 +4682,9 @@ export interface components {
             disabled?: boolean | null;
             /** @description The e-mail address; null removes it. */
             email?: string | null;
-            /** @description True to remove all devices and app passwords of the user, and the links to accounts at a provider. */
+            /** @description True to remove the passkeys of the user, whose password then needs none. */
+            end_passkeys?: boolean;
+            /** @description True to remove all devices, app passwords and passkeys, and the links to accounts at a provider. */
             end_tokens?: boolean;
             /** @description True to let the user log in without an authenticator app that was lost. */
             end_totp?: boolean;
@@ -3430,6 +4702,19 @@ export interface components {
             quota?: number | null;
             /** @enum {string|null} */
             server_role?: "admin" | "user" | null;
+        };
+        /** @description The space of a user: in the projects that count against their quota, or, without one, in all of theirs. */
+        UserStorage: {
+            /**
+             * Format: u-int64
+             * @description These, and the bytes that the quotas and the disk leave.
+             */
+            total: number;
+            /**
+             * Format: u-int64
+             * @description The bytes of the files.
+             */
+            used: number;
         };
         /** @description A state to bring back. */
         VersionToRestore: {
@@ -3458,6 +4743,79 @@ export interface components {
 }
 export type $defs = Record<string, never>;
 export interface operations {
+    get_api_audit: {
+        parameters: {
+            query?: {
+                /** @description Only events about this project, which its owners may see, too. */
+                project?: string;
+                /** @description Only what this user did. */
+                actor?: string;
+                /** @description Only events since this time. */
+                since?: string;
+                /** @description The `next_cursor` of the previous page */
+                cursor?: string;
+                /** @description The most entries in the page, up to 1,000; 100 without it */
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        items: components["schemas"]["Event"][];
+                        /** @description The cursor of the next page; null at the end */
+                        next_cursor: string | null;
+                    };
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_auth_challenge: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PasskeyChallenge"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_api_auth_identities: {
         parameters: {
             query?: {
@@ -3505,7 +4863,11 @@ export interface operations {
             };
             cookie?: never;
         };
-        requestBody?: never;
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CurrentPassword"] | null;
+            };
+        };
         responses: {
             /** @description No Content */
             204: {
@@ -3513,6 +4875,66 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_auth_links: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CreatedLogInLink"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_auth_links_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LogInLinkEntry"];
+                };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
             default: {
@@ -3558,6 +4980,72 @@ export interface operations {
             };
         };
     };
+    post_api_auth_login_link: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["LinkLogIn"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LoggedIn"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_auth_login_passkey: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["PasskeyLogIn"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LoggedIn"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     post_api_auth_logout: {
         parameters: {
             query?: never;
@@ -3573,6 +5061,204 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_api_auth_passkey_need: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["PasskeyNeed"];
+            };
+        };
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_auth_passkey_options: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PasskeyOptions"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_auth_passkeys: {
+        parameters: {
+            query?: {
+                /** @description The `next_cursor` of the previous page */
+                cursor?: string;
+                /** @description The most entries in the page, up to 1,000; 100 without it */
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        items: components["schemas"]["PasskeyEntry"][];
+                        /** @description The cursor of the next page; null at the end */
+                        next_cursor: string | null;
+                    };
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_auth_passkeys: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                "Idempotency-Key"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewPasskey"];
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PasskeyEntry"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_auth_passkeys_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    patch_api_auth_passkeys_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["PasskeyChange"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PasskeyEntry"];
+                };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
             default: {
@@ -3715,7 +5401,11 @@ export interface operations {
             path?: never;
             cookie?: never;
         };
-        requestBody?: never;
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CurrentPassword"] | null;
+            };
+        };
         responses: {
             /** @description OK */
             200: {
@@ -3744,7 +5434,11 @@ export interface operations {
             path?: never;
             cookie?: never;
         };
-        requestBody?: never;
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CurrentPassword"] | null;
+            };
+        };
         responses: {
             /** @description No Content */
             204: {
@@ -3787,6 +5481,416 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RecoveryCodes"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_devices: {
+        parameters: {
+            query?: {
+                /** @description Only those of this user. */
+                user?: string;
+                /** @description The `next_cursor` of the previous page */
+                cursor?: string;
+                /** @description The most entries in the page, up to 1,000; 100 without it */
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        items: components["schemas"]["Device"][];
+                        /** @description The cursor of the next page; null at the end */
+                        next_cursor: string | null;
+                    };
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_devices: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                "Idempotency-Key"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewDevice"];
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RegisteredDevice"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_api_devices_current_report: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["DeviceReport"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceOrders"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_devices_current_runs: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NextRun"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_devices_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Device"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_devices_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_devices_id_folders: {
+        parameters: {
+            query?: {
+                /** @description The id or the name of the project; `home` without it. */
+                project?: string;
+                /** @description The folder; the whole project without it. */
+                path?: string;
+                /** @description The `next_cursor` of the previous page */
+                cursor?: string;
+                /** @description The most entries in the page, up to 1,000; 100 without it */
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        items: components["schemas"]["PlacedFolder"][];
+                        /** @description The cursor of the next page; null at the end */
+                        next_cursor: string | null;
+                    };
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_devices_id_limits: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Speeds"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_api_devices_id_limits: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewSpeeds"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Speeds"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_devices_id_orders: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewOrder"];
+            };
+        };
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_devices_id_rules: {
+        parameters: {
+            query?: {
+                /** @description The id or the name of the project; `home` without it. */
+                project?: string;
+            };
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleList"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    patch_api_devices_id_rules: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["PlacementChange"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleList"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
@@ -3925,6 +6029,95 @@ export interface operations {
             };
         };
     };
+    get_api_jobs_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_jobs_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_jobs_id_cancel: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_api_me: {
         parameters: {
             query?: never;
@@ -3941,6 +6134,163 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Me"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_me_limits: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Speeds"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_api_me_limits: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewSpeeds"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Speeds"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_api_me_password: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["OwnPassword"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ChangedPassword"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_me_settings: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PageSettings"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    patch_api_me_settings: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["PageSettings"] | null;
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PageSettings"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
@@ -4269,6 +6619,8 @@ export interface operations {
             header?: {
                 /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
                 "Idempotency-Key"?: string;
+                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                Prefer?: string;
             };
             path: {
                 project: string;
@@ -4288,6 +6640,15 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["FileResults"];
+                };
+            };
+            /** @description It goes on as a job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
@@ -4516,6 +6877,8 @@ export interface operations {
             header?: {
                 /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
                 "Idempotency-Key"?: string;
+                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                Prefer?: string;
             };
             path: {
                 project: string;
@@ -4535,6 +6898,15 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["FileResults"];
+                };
+            };
+            /** @description It goes on as a job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
@@ -4702,6 +7074,68 @@ export interface operations {
             path: {
                 project: string;
                 id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_api_projects_project_locks_path: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                project: string;
+                path: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FileEntry"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_projects_project_locks_path: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                project: string;
+                path: string;
             };
             cookie?: never;
         };
@@ -5328,6 +7762,44 @@ export interface operations {
             };
         };
     };
+    post_api_projects_project_transfers: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                "Idempotency-Key"?: string;
+            };
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewDownload"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RequestedDownload"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_api_projects_project_transfers_id: {
         parameters: {
             query?: never;
@@ -5494,7 +7966,10 @@ export interface operations {
     post_api_projects_project_trash_restore: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                Prefer?: string;
+            };
             path: {
                 project: string;
             };
@@ -5513,6 +7988,15 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RestoredFiles"];
+                };
+            };
+            /** @description It goes on as a job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
@@ -5596,6 +8080,8 @@ export interface operations {
             header?: {
                 /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
                 "Idempotency-Key"?: string;
+                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                Prefer?: string;
             };
             path: {
                 project: string;
@@ -5612,6 +8098,15 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RestoredFile"];
+                };
+            };
+            /** @description It goes on as a job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
@@ -5707,6 +8202,8 @@ export interface operations {
             header?: {
                 /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
                 "Idempotency-Key"?: string;
+                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                Prefer?: string;
             };
             path: {
                 project: string;
@@ -5726,6 +8223,15 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RestoredFile"];
+                };
+            };
+            /** @description It goes on as a job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
@@ -5803,6 +8309,213 @@ export interface operations {
             };
         };
     };
+    get_api_schedules: {
+        parameters: {
+            query?: {
+                /** @description `true` lists the schedules of the server. Only admins may do that. */
+                server?: "" | "true" | "false";
+                /** @description The `next_cursor` of the previous page */
+                cursor?: string;
+                /** @description The most entries in the page, up to 1,000; 100 without it */
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        items: components["schemas"]["ScheduleEntry"][];
+                        /** @description The cursor of the next page; null at the end */
+                        next_cursor: string | null;
+                    };
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_schedules: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                "Idempotency-Key"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewSchedule"];
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleEntry"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_schedules_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    patch_api_schedules_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ScheduleChange"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleEntry"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_schedules_id_reports: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewRunReport"];
+            };
+        };
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_schedules_id_runs: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                "Idempotency-Key"?: string;
+            };
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleEntry"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_api_search: {
         parameters: {
             query: {
@@ -5859,6 +8572,35 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ServerDescription"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_server_status: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ServerStatus"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
@@ -6678,6 +9420,374 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["TokenEntry"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_tus: {
+        parameters: {
+            query?: {
+                /** @description The id or the name of the project, unless the metadata has it. */
+                project?: string;
+                /** @description The folder, unless the metadata has it. */
+                path?: string;
+            };
+            header?: {
+                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                "Idempotency-Key"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/offset+octet-stream": string;
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    options_api_tus: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_tus_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    head_api_tus_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    patch_api_tus_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/offset+octet-stream": string;
+            };
+        };
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_uploads: {
+        parameters: {
+            query?: {
+                /** @description The `next_cursor` of the previous page */
+                cursor?: string;
+                /** @description The most entries in the page, up to 1,000; 100 without it */
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        items: components["schemas"]["OpenUpload"][];
+                        /** @description The cursor of the next page; null at the end */
+                        next_cursor: string | null;
+                    };
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_uploads: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                "Idempotency-Key"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewUpload"];
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StartedUpload"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_uploads_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UploadProgress"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_uploads_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    patch_api_uploads_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["UploadResumption"] | null;
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ResumedUpload"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_uploads_id_chunks_number: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+                number: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/octet-stream": string;
+                "multipart/form-data": {
+                    /** Format: binary */
+                    chunk_file: string;
+                    /** @description The SHA-256 or BLAKE3 hash of the chunk, in 64 hexadecimal digits */
+                    chunk_hash?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReceivedChunk"];
                 };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */

@@ -1,6 +1,6 @@
 // A folder as a page shows it. Its parts are loaded when they are looked at, and follow what others change.
 
-import { batch, createComputed, createSignal, on, onCleanup, type Accessor } from "solid-js";
+import { batch, createComputed, createEffect, createSignal, on, onCleanup, type Accessor } from "solid-js";
 import { call, ofProject, type Problem } from "../api/call";
 import { onEvents, type FileEvent } from "../api/events";
 import type { Entry, EntryPage } from "../api/types";

@@ -1,1 +1,0 @@
-import{At as e,Dt as t,W as n,Y as r,lt as i}from"./index-CGgxYiyq.js";function a(e){return i(e.project)?.name??e.project}function o(e){let t=n(e.path).split(`/`).filter(Boolean);return[a(e),...t].join(` › `)}function s(i){i.type===`folder`?t(e(a(i),i.path)):r(e(a(i),n(i.path)),i.name)}function c(r){t(e(a(r),n(r.path)))}export{o as n,c as r,s as t};

@@ -1,1 +1,0 @@
-import{rt as e}from"./index-CGgxYiyq.js";var t=[`monday`,`tuesday`,`wednesday`,`thursday`,`friday`,`saturday`,`sunday`];function n(n,r=`long`){return new Date(2024,0,1+t.indexOf(n)).toLocaleDateString(e(),{weekday:r})}export{t as n,n as t};
