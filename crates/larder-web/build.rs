@@ -1,13 +1,17 @@
-//! Lists the built files of the web app, so that the library contains them.
+//! Compresses and lists the built files of the web app, so that the library contains them. They then take a
+//! third of the space, and no request has to compress them.
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use std::fs;
-use std::io::Result;
+use std::io::{Result, Write};
 use std::path::Path;
 
 #[expect(clippy::disallowed_methods, reason = "cargo names the folder for the output in the environment")]
 fn main() -> Result<()> {
     println!("cargo::rerun-if-changed=dist");
     let dist = Path::new(env!("CARGO_MANIFEST_DIR")).join("dist");
+    let out = std::env::var("OUT_DIR").expect("cargo sets it");
     let mut list = String::from("[\n");
     for folder in ["", "assets/"] {
         let mut names = Vec::new();
@@ -19,9 +23,12 @@ fn main() -> Result<()> {
         }
         names.sort();
         for name in names {
-            list += &format!("({name:?}, include_bytes!({:?}) as &[u8]),\n", dist.join(&name));
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+            encoder.write_all(&fs::read(dist.join(&name))?)?;
+            let compressed = Path::new(&out).join(name.replace('/', "-") + ".gz");
+            fs::write(&compressed, encoder.finish()?)?;
+            list += &format!("({name:?}, include_bytes!({compressed:?}) as &[u8]),\n");
         }
     }
-    let out = std::env::var("OUT_DIR").expect("cargo sets it");
     fs::write(Path::new(&out).join("files.rs"), list + "]")
 }

@@ -1,6 +1,9 @@
 //! The web app as a server sends it: the files that `npm run build` made from `ui/`, and the content policy
 //! of its page. The app itself is in `ui/`; building Larder needs no Node.
 
+use flate2::read::GzDecoder;
+use std::io::Read;
+
 /// The first steps of the addresses at which the app shows a page. `ui/src/app.tsx` has the pages.
 pub const PAGES: [&str; 10] =
     ["deleted", "devices", "links", "p", "phone", "recent", "search", "server", "settings", "starred"];
@@ -18,14 +21,14 @@ const PDF_POLICY: &str = "default-src 'none'; script-src 'wasm-unsafe-eval'";
 /// The policy of the service worker, which requests the files of the app.
 const WORKER_POLICY: &str = "default-src 'none'; connect-src 'self'";
 
-/// The built files by their paths.
+/// The built files by their paths, compressed with gzip.
 static FILES: &[(&str, &[u8])] = &include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 /// A file of the app.
 #[derive(Clone, Copy, Debug)]
 pub struct Asset {
-    /// The content.
-    pub bytes: &'static [u8],
+    /// The content, compressed with gzip.
+    pub gzip: &'static [u8],
     /// The media type.
     pub media: &'static str,
     /// True if its name changes with its content, so that browsers can keep it.
@@ -34,9 +37,16 @@ pub struct Asset {
     pub policy: Option<&'static str>,
 }
 
+impl Asset {
+    /// Returns the content, for a client that does not accept gzip.
+    pub fn plain(&self) -> Vec<u8> {
+        decompressed(self.gzip)
+    }
+}
+
 /// Returns the file of the app with this path, such as `assets/index-1a2b.js`.
 pub fn asset(path: &str) -> Option<Asset> {
-    let (_, bytes) = FILES.iter().find(|(own, _)| *own == path)?;
+    let (_, gzip) = FILES.iter().find(|(own, _)| *own == path)?;
     let media = match path.rsplit('.').next()? {
         "css" => "text/css; charset=utf-8",
         "js" | "mjs" => "text/javascript; charset=utf-8",
@@ -52,13 +62,19 @@ pub fn asset(path: &str) -> Option<Asset> {
         "service-worker.js" => Some(WORKER_POLICY),
         _ => path.starts_with("assets/pdf.worker").then_some(PDF_POLICY),
     };
-    Some(Asset { bytes, media, is_immutable: path.starts_with("assets/"), policy })
+    Some(Asset { gzip, media, is_immutable: path.starts_with("assets/"), policy })
 }
 
 /// Returns the page of the app. `base` is the path below which the server runs, without a slash at its end.
 pub fn page(base: &str) -> String {
     let (_, page) = FILES.iter().find(|(path, _)| *path == "index.html").expect("the build makes it");
-    String::from_utf8_lossy(page).replace("\"./", &format!("\"{base}/"))
+    String::from_utf8_lossy(&decompressed(page)).replace("\"./", &format!("\"{base}/"))
+}
+
+fn decompressed(gzip: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::new();
+    GzDecoder::new(gzip).read_to_end(&mut plain).expect("the build has compressed it");
+    plain
 }
 
 #[cfg(test)]
@@ -73,5 +89,6 @@ mod tests {
         assert!(names.len() > 2, "{names:?}");
         assert!(names.iter().all(|name| asset(name).is_some()), "{names:?}");
         assert!(!page.contains("\"./") && asset("index.html").is_none());
+        assert!(asset("icon.svg").is_some_and(|icon| icon.plain().starts_with(b"<svg")));
     }
 }

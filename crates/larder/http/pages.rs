@@ -5,7 +5,6 @@ use super::auth::refusal::refused;
 use super::auth::sender;
 use super::proxy::Client;
 use super::proxy::base_path::BasePath;
-use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -15,7 +14,6 @@ use larder_core::Result;
 use larder_drive::{Drive, Usage};
 use larder_gate::Coding;
 use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
-use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -123,23 +121,14 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
         (header::VARY, "accept-encoding"),
     ];
     let policy = asset.policy.map(|policy| [(header::CONTENT_SECURITY_POLICY, policy)]);
-    // Fonts are compressed already.
-    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes);
-    let coding = Coding::accepted(accepted).filter(|_| !asset.media.starts_with("font/"));
-    match coding.map(|coding| (coding.name(), compressed(uri.path(), asset.bytes, coding))) {
-        Some((name, Ok(bytes))) => (about, policy, [(header::CONTENT_ENCODING, name)], bytes).into_response(),
-        _ => (about, policy, asset.bytes).into_response(),
+    let offers = headers.get_all(header::ACCEPT_ENCODING).iter();
+    let offers = offers.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let without_zstd = offers.filter(|offer| !offer.trim_ascii().starts_with(b"zstd"));
+    if Coding::accepted(without_zstd) == Some(Coding::Gzip) {
+        (about, policy, [(header::CONTENT_ENCODING, Coding::Gzip.name())], asset.gzip).into_response()
+    } else {
+        (about, policy, asset.plain()).into_response()
     }
-}
-
-/// Compresses a file of the app once for all requests: strangers can ask for it, and some have megabytes.
-fn compressed(path: &str, bytes: &[u8], coding: Coding) -> Result<Bytes> {
-    static KEPT: parking_lot::Mutex<BTreeMap<(String, &str), Bytes>> =
-        parking_lot::Mutex::new(BTreeMap::new());
-    Ok(match KEPT.lock().entry((path.trim_start_matches('/').to_owned(), coding.name())) {
-        Entry::Occupied(known) => known.get().clone(),
-        Entry::Vacant(new) => new.insert(coding.compressed(bytes)?.into()).clone(),
-    })
 }
 
 async fn options() -> Response {
