@@ -197,6 +197,19 @@ fn new_projects_appear_in_a_mount_and_lost_ones_go() {
 }
 
 #[test]
+fn at_most_50_projects_are_mounted_without_a_question() {
+    let Some(team) = Team::start() else { return };
+    for number in 0..50 {
+        add_project(&mut team.owner(), &format!("p{number}"), &json!({ "user": "anna", "role": "viewer" }));
+    }
+    let mounted = team.mount();
+    assert_eq!(team.shown().len(), 50);
+    assert!(team.device.log().contains("too many projects"), "{}", team.device.log());
+    mounted.stop();
+    team.end();
+}
+
+#[test]
 fn a_project_whose_process_died_is_mounted_again() {
     let Some(team) = Team::start() else { return };
     let mut mounted = team.mount();

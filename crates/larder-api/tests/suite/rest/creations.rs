@@ -151,3 +151,21 @@ fn a_restore_whose_answer_was_not_stored_is_made_once() {
     assert_eq!((again.status, &again.json()["file"]["path"]), (200, &json!("file")));
     assert_eq!(uploads::read(&world, "file"), b"right");
 }
+
+#[test]
+fn a_typo_creates_no_access() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    for (path, mut body) in [
+        ("users", json!({ "name": "new" })),
+        ("tokens", json!({ "name": "backup", "scopes": "read" })),
+        ("projects/home/shares", json!({ "path": "" })),
+        ("projects/home/invites", json!({})),
+    ] {
+        let line = format!("POST /api/{path}");
+        ok(&world, &ann, &line, body.clone());
+        body["pasword"] = json!("meant as a secret");
+        let problem = send(&world, Ok(&ann), &line, &[], &body).is_problem(400, "invalid");
+        assert!(problem["what"].as_str().is_some_and(|what| what.contains("pasword")), "{problem}");
+    }
+}
