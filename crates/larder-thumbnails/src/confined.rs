@@ -64,6 +64,34 @@ const REFUSED: [libc::c_long; 18] = [
     libc::SYS_setns,
 ];
 
+/// The calls that change a file without opening it, which the first version of Landlock does not see. The
+/// last three are fchmodat2, setxattrat and removexattrat.
+const CHANGES: &[libc::c_long] = &[
+    libc::SYS_truncate,
+    libc::SYS_fchmodat,
+    libc::SYS_fchownat,
+    libc::SYS_utimensat,
+    libc::SYS_setxattr,
+    libc::SYS_lsetxattr,
+    libc::SYS_removexattr,
+    libc::SYS_lremovexattr,
+    452,
+    463,
+    466,
+];
+/// Their earlier forms.
+#[cfg(target_arch = "x86_64")]
+const OLD_CHANGES: &[libc::c_long] = &[
+    libc::SYS_chmod,
+    libc::SYS_chown,
+    libc::SYS_lchown,
+    libc::SYS_utime,
+    libc::SYS_utimes,
+    libc::SYS_futimesat,
+];
+#[cfg(target_arch = "aarch64")]
+const OLD_CHANGES: &[libc::c_long] = &[];
+
 /// The folders of programs, their libraries, and the lists of fonts, which a document may need.
 const PROGRAMS: [&str; 5] = ["/usr", "/lib", "/lib64", "/etc/fonts", "/var/cache/fontconfig"];
 /// The list of libraries, without which a program does not start.
@@ -89,6 +117,9 @@ const PATH_BENEATH: u32 = 1;
 const NUMBER_AT: u32 = 0;
 const ARCHITECTURE_AT: u32 = 4;
 const FIRST_ARGUMENT_AT: u32 = 16;
+const SECOND_ARGUMENT_AT: u32 = 24;
+/// F_SETOWN and F_SETOWN_EX, with which a descriptor sends signals to another process. Source: fcntl(2).
+const SET_OWNER: [u32; 2] = [8, 15];
 
 /// The calls that begin a process, besides those that can begin threads, too.
 #[cfg(target_arch = "x86_64")]
@@ -114,7 +145,7 @@ pub(crate) fn to_programs() -> io::Result<()> {
     limit()?;
     restrict_files()?;
     let listed = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
-    allow(&filter(&REFUSED, listed, libc::SECCOMP_RET_ALLOW))
+    allow(&filter(&[&REFUSED, CHANGES, OLD_CHANGES].concat(), listed, libc::SECCOMP_RET_ALLOW))
 }
 
 /// Limits memory and time, and rules out that a program has more rights than this one.
@@ -168,6 +199,12 @@ fn filter(calls: &[libc::c_long], listed: u32, others: u32) -> Vec<libc::sock_fi
     filter.extend([skip(libc::BPF_JEQ, libc::SYS_clone as u32, 0, 4), load(FIRST_ARGUMENT_AT)]);
     let allow = answer(libc::SECCOMP_RET_ALLOW);
     filter.extend([skip(libc::BPF_JSET, libc::CLONE_THREAD as u32, 0, 1), allow, refuse]);
+    // Only its own limits.
+    filter.extend([skip(libc::BPF_JEQ, libc::SYS_prlimit64 as u32, 0, 4), load(FIRST_ARGUMENT_AT)]);
+    filter.extend([skip(libc::BPF_JEQ, 0, 0, 1), answer(others), refuse]);
+    filter.extend([skip(libc::BPF_JEQ, libc::SYS_fcntl as u32, 0, 5), load(SECOND_ARGUMENT_AT)]);
+    filter.extend([skip(libc::BPF_JEQ, SET_OWNER[0], 2, 0), skip(libc::BPF_JEQ, SET_OWNER[1], 1, 0)]);
+    filter.extend([answer(others), refuse]);
     for call in FORKS {
         filter.extend([skip(libc::BPF_JEQ, *call as u32, 0, 1), refuse]);
     }
@@ -252,6 +289,13 @@ mod tests {
     fn a_confined_program_reads_only_programs_for_a_while() {
         if is_child() {
             let most = |resource| rustix::process::getrlimit(resource).maximum;
+            // SAFETY: these calls take numbers, and a path that does not exist.
+            let is_refused = |call, [first, second]: [usize; 2]| unsafe {
+                libc::syscall(call, first, second, 0, 0) < 0
+                    && io::Error::last_os_error().raw_os_error() == Some(libc::EPERM)
+            };
+            let path = c"/no such file".as_ptr() as usize;
+            let parent = std::os::unix::process::parent_id() as usize;
             let attempts = [
                 to_programs().is_ok(),
                 File::open("/usr/bin/env").is_ok(),
@@ -260,6 +304,11 @@ mod tests {
                 UdpSocket::bind("127.0.0.1:0").is_err(),
                 Command::new("/usr/bin/env").spawn().is_err(),
                 [Resource::Data, Resource::Cpu].map(most) == [Some(256 << 20), Some(10)],
+                is_refused(libc::SYS_truncate, [path, 0]),
+                is_refused(libc::SYS_fchmodat, [0, path]),
+                is_refused(libc::SYS_prlimit64, [parent, 0]),
+                is_refused(libc::SYS_fcntl, [1, libc::F_SETOWN as usize]),
+                !is_refused(libc::SYS_fcntl, [1, libc::F_GETFL as usize]),
             ];
             exit(attempts.iter().position(|is_right| !is_right).map_or(0, |at| at as i32 + 1));
         }
