@@ -12,10 +12,12 @@ use http::{HeaderMap, Response, StatusCode, request};
 use larder_core::stop::Stop;
 use larder_core::{Error, ErrorKind, hex};
 use larder_gate::{Lane, Reservation};
+use larder_team::ProjectAction;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -29,6 +31,8 @@ const PREFERENCE_APPLIED: &str = "preference-applied";
 
 /// The time for which a request waits for its answer before it becomes a job.
 const WAIT: Duration = Duration::from_secs(1);
+/// The interval at which a job checks that its caller still has access.
+const CHECK: Duration = Duration::from_millis(500);
 /// The time for which the answer of a job is kept. It holds the user's memory for requests until then.
 const KEPT: Duration = Duration::from_secs(60);
 /// The most jobs of a user, with those that have ended.
@@ -43,6 +47,8 @@ pub(crate) struct JobState {
     id: String,
     /// The number of files and folders that it has reached.
     done: u64,
+    /// True if it was cancelled, or its user has lost access. It then ends soon.
+    cancelled: bool,
     /// The status that the request would have had; null until the job has ended.
     status: Option<u16>,
     /// The body that the request would have had: the result, or a problem.
@@ -121,7 +127,16 @@ impl JobRequest {
     async fn run(self, job: Arc<Job>, request: oneshot::Sender<Outcome>, head: request::Parts) {
         let Self { call, run, lane, room: _room } = self;
         let stop = job.stop.clone();
-        let outcome = lane.change(move || stop.during(|| run(&call))).await;
+        let call = Arc::new(call);
+        let same = call.clone();
+        let mut work = pin!(lane.change(move || stop.during(|| run(&same))));
+        let outcome = loop {
+            match tokio::time::timeout(CHECK, &mut work).await {
+                Ok(outcome) => break outcome,
+                Err(_) if may_go_on(&call, &lane) => {}
+                Err(_) => job.stop.set(),
+            }
+        };
         if let Err(outcome) = request.send(outcome) {
             job.answer.get_or_init(|| status_and_body(outcome, &head));
             let _ = tokio::time::timeout(KEPT, job.dismissed.notified()).await;
@@ -149,7 +164,13 @@ impl Jobs {
 impl Job {
     fn state(&self) -> JobState {
         let (status, answer) = self.answer.get().cloned().unzip();
-        JobState { id: self.id.clone(), done: self.stop.steps(), status, answer }
+        JobState {
+            id: self.id.clone(),
+            done: self.stop.steps(),
+            cancelled: self.stop.is_set(),
+            status,
+            answer,
+        }
     }
 }
 
@@ -171,6 +192,12 @@ pub(crate) fn remove(call: &ApiCall) -> Outcome {
     job.dismissed.notify_one();
     api_of(call)?.0.jobs.forget(&job.id);
     Ok(Reply::empty())
+}
+
+/// Returns true if the caller may still change the project. Other requests end with their connection.
+fn may_go_on(call: &ApiCall, lane: &Lane) -> bool {
+    let may_write = |by| call.team.check(by, call.param("project"), ProjectAction::Write).is_ok();
+    lane.check_account().is_ok() && call.caller.as_ref().is_some_and(may_write)
 }
 
 fn named(call: &ApiCall) -> Result<Arc<Job>, Failure> {

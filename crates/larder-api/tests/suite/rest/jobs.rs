@@ -70,3 +70,27 @@ fn a_cancelled_copy_leaves_nothing() {
     assert_eq!(ended["answer"]["results"][0]["problem"]["what"], "the operation was cancelled", "{ended}");
     assert_eq!(names(&read(&world, &ann, "entries")), ["a"]);
 }
+
+#[test]
+fn a_restore_ends_with_the_access_of_its_user() {
+    let world = World::new();
+    let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
+    let folder = world.folder(NodeId::ROOT, "a");
+    for number in 0..1500 {
+        world.put(folder.id, &number.to_string(), b"");
+    }
+    // A copy of what the folder was takes several commits, and checks no access by itself.
+    let (go_on, wait) = mpsc::channel();
+    world.faults.before_next_commit(Box::new(move || wait.recv().expect("the test goes on")));
+    let body = json!({ "path": "a", "at": "2100-01-01T00:00:00Z", "to": "b" });
+    let prefer = [("Prefer", "respond-async")];
+    let answer = send(&world, Ok(&ed), "POST /api/projects/home/versions/restore", &prefer, &body);
+    let job = answer.header("location").expect("the job has an address");
+    state(&world, &ed, job, |state| state["done"].as_u64() >= Some(1000));
+
+    ok(&world, &ann, "PATCH /api/projects/home/members/ed", json!({ "role": "viewer" }));
+    state(&world, &ed, job, |state| state["cancelled"] == true);
+    go_on.send(()).expect("the restore waits");
+    assert_eq!(state(&world, &ed, job, |state| !state["status"].is_null())["status"], 503);
+    assert_eq!(names(&read(&world, &ann, "entries")), ["a"]);
+}
