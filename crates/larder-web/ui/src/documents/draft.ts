@@ -91,6 +91,8 @@ export function createDraft(
   let isClosed = false;
   let isCopy = false;
   let work = Promise.resolve();
+  /** What this draft has last seen under its key. */
+  let stored = localStorage.getItem(key);
 
   /** Runs one request after the other, each until the server has answered. */
   const queue = (step: () => Promise<unknown>) =>
@@ -98,6 +100,9 @@ export function createDraft(
 
   function keep(content: string | undefined) {
     kept.content = content;
+    // Another tab has taken it over, or has typed more. That is its draft now.
+    if (localStorage.getItem(key) !== stored) key = draftPrefix() + Math.random();
+    stored = null;
     if (content === undefined) {
       unsaved.delete(draft);
       return localStorage.removeItem(key);
@@ -108,6 +113,7 @@ export function createDraft(
     } catch {
       // There is no room. The page still asks before it is left.
     }
+    stored = localStorage.getItem(key);
   }
 
   /** Returns the file, or `undefined` if it has gone or another user has the lock. */

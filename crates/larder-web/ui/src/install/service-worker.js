@@ -50,6 +50,9 @@ function stored(path) {
 
 /** Source: W3C Web Share Target API, and `share_target` in the manifest. */
 async function receive(event) {
+  // Apps have no web address. A page can hide its own, so the user confirms the files, too.
+  const { referrer } = event.request;
+  if (/^https?:/.test(referrer) && !referrer.startsWith(scope)) return Response.error();
   shared = (await event.request.formData()).getAll("files").filter((file) => file.name);
   event.waitUntil(new Promise((over) => setTimeout(over, handOverFor)));
   return Response.redirect(scope, 303);
