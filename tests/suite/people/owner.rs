@@ -341,7 +341,8 @@ fn mounts_are_neither_published_nor_synchronised() {
     let _publisher = sharing.publish();
     assert!(soon(|| sharing.owner.json(&["status"], 60)["published"]["complete"] == true));
     sharing.owner.run(&["push", "--wait"], 60).ok();
-    sharing.owner.run(&["sync", &folder, "home/plain"], 60).ok();
+    let synced = sharing.owner.run(&["sync", &folder, "home/plain"], 60);
+    assert!(synced.code() == 1 && synced.stdout.contains("Left out: drive"), "{synced}");
     for copy in ["shared", "plain"] {
         assert!(sharing.has(&format!("/dav/home/{copy}/2026/film")), "{copy}");
         assert!(!sharing.has(&format!("/dav/home/{copy}/drive")), "{copy} contains a mount");
