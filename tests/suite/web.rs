@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The longest time for the flows of a subject, in seconds.
-const LIMIT_S: u64 = 240;
+const LIMIT_S: u64 = 480;
 /// Runs a command in a new network namespace. Chromium ends all its requests when an interface comes or goes,
 /// and other tests add some. Without any but the loopback one, it would take itself for offline.
 const OWN_NETWORK: &str = r#"

@@ -9,7 +9,6 @@ mod files;
 mod followers;
 mod hostile;
 mod invites;
-mod jobs;
 mod locks;
 mod past;
 mod schedules;

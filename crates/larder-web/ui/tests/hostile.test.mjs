@@ -165,7 +165,10 @@ test("odd names are shown as they are, and kept by a new name, a move and an edi
   const shown = ["a\ufffdtxt.exe", "caf\ufffdE8.txt", "caf\ufffdE9.txt", "two␊lines.txt", "\ufffdFF"];
   const row = (name) => page.getByRole("row").filter({ hasText: name });
   await row(shown[0]).waitFor();
-  assert.deepEqual(await page.getByRole("grid").getByRole("link").allTextContents(), shown);
+  assert.deepEqual(await page.getByRole("grid").getByRole("link").allTextContents(), [
+    shown[4],
+    ...shown.slice(0, 4),
+  ]);
   const shared = await open(await linkTo("Odd"), null);
   for (const name of [shown[0], shown[3]]) await shared.getByRole("link", { name }).waitFor();
 
@@ -174,12 +177,12 @@ test("odd names are shown as they are, and kept by a new name, a move and an edi
     [shown[2], "caf%E9.txt"],
     [shown[3], "two%0Alines.txt"],
   ]) {
-    await row(name).getByRole("gridcell").nth(3).click();
+    await row(name).locator(".num").first().click();
     await page.keyboard.press("F2");
     await page.getByLabel("New name").press("Home");
     await page.keyboard.type("b\n");
     await page.getByText(`Renamed to “b${name}”`).waitFor();
-    await row(`b${name}`).getByRole("gridcell").nth(3).click();
+    await row(`b${name}`).locator(".num").first().click();
     await page.keyboard.press("m");
     await page.getByRole("dialog").getByRole("button", { name: shown[4] }).last().click();
     await page.getByRole("button", { name: "Move here" }).click();

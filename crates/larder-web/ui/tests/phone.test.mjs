@@ -234,7 +234,7 @@ test("folders that were seen stay readable without a connection, until the log-o
   const page = await install();
   await page.getByRole("link", { name: "Trip" }).click();
   await page.getByRole("link", { name: "plan.txt" }).click();
-  await page.getByText("leave at nine").waitFor();
+  assert.equal(await page.getByRole("textbox", { name: "plan.txt" }).inputValue(), "leave at nine");
   await page.keyboard.press("Escape");
   const { app, seen } = await storedBy(page);
   assert.deepEqual(

@@ -106,7 +106,7 @@ test("a lost race keeps both texts", async () => {
     await server.send("PUT", "/dav/home/race.txt", { body: "from the laptop", by: anna });
     await route.continue();
   };
-  await page.route("**/api/v1/tus*", race, { times: 1 });
+  await page.route("**/api/tus*", race, { times: 1 });
   await append(page, " typed");
   await page.getByRole("textbox", { name: "race (2).txt" }).waitFor();
   await contains("race.txt", "from the laptop");
@@ -127,7 +127,7 @@ test("nothing typed is lost with the connection, an answer, the session or the p
   await contains("diary.txt", "01");
   await saved(page);
 
-  await page.route("**/api/v1/tus*", (route) => route.fetch().then(() => route.abort()), { times: 1 });
+  await page.route("**/api/tus*", (route) => route.fetch().then(() => route.abort()), { times: 1 });
   await append(page, "2");
   await contains("diary.txt", "012");
   await saved(page);

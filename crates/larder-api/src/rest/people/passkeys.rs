@@ -51,7 +51,7 @@ pub(crate) struct PasskeyEntry {
     id: String,
     /// The name that the user gave it.
     name: String,
-    /// The only origin at which it works, such as `https://drive.example`.
+    /// The only origin at which it works: the scheme, the host and the port of a page.
     origin: String,
     /// When it was added.
     #[schema(format = DateTime)]

@@ -1,5 +1,7 @@
 //! Changes of files over REST, in batches.
 
+mod jobs;
+
 use super::files::{UPDATE, content, names, read, statuses, update};
 use super::{KEY, caller, ok, send};
 use crate::support::{World, actor, name};

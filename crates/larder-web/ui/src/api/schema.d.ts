@@ -3252,6 +3252,8 @@ export interface components {
         JobState: {
             /** @description The body that the request would have had: the result, or a problem. */
             answer?: unknown;
+            /** @description True if it was cancelled, or its user has lost access. It then ends soon. */
+            cancelled: boolean;
             /**
              * Format: u-int64
              * @description The number of files and folders that it has reached.
@@ -3785,7 +3787,7 @@ export interface components {
             made: string;
             /** @description The name that the user gave it. */
             name: string;
-            /** @description The only origin at which it works, such as `https://drive.example`. */
+            /** @description The only origin at which it works: the scheme, the host and the port of a page. */
             origin: string;
         };
         /** @description A log-in with a passkey. */

@@ -1,7 +1,7 @@
 //! Long changes that go on as jobs.
 
-use super::files::{UPDATE, names, read};
-use super::{caller, ok, send};
+use crate::rest::files::{UPDATE, names, read};
+use crate::rest::{caller, ok, send};
 use crate::support::{Answer, World};
 use larder_core::NodeId;
 use larder_team::Caller;
@@ -88,9 +88,13 @@ fn a_restore_ends_with_the_access_of_its_user() {
     let job = answer.header("location").expect("the job has an address");
     state(&world, &ed, job, |state| state["done"].as_u64() >= Some(1000));
 
-    ok(&world, &ann, "PATCH /api/projects/home/members/ed", json!({ "role": "viewer" }));
-    state(&world, &ed, job, |state| state["cancelled"] == true);
-    go_on.send(()).expect("the restore waits");
+    std::thread::scope(|scope| {
+        let go_on = go_on;
+        // Its answer waits for the commit that is held.
+        scope.spawn(|| ok(&world, &ann, "PATCH /api/projects/home/members/ed", json!({ "role": "viewer" })));
+        state(&world, &ed, job, |state| state["cancelled"] == true);
+        go_on.send(()).expect("the restore waits");
+    });
     assert_eq!(state(&world, &ed, job, |state| !state["status"].is_null())["status"], 503);
     assert_eq!(names(&read(&world, &ann, "entries")), ["a"]);
 }
