@@ -184,7 +184,7 @@ test("odd names are shown as they are, and kept by a new name, a move and an edi
     await page.getByText(`Renamed to “b${name}”`).waitFor();
     await row(`b${name}`).locator(".num").first().click();
     await page.keyboard.press("m");
-    await page.getByRole("dialog").getByRole("button", { name: shown[4] }).last().click();
+    await page.getByRole("dialog").getByRole("list").getByRole("button", { name: shown[4] }).click();
     await page.getByRole("button", { name: "Move here" }).click();
     await row(name).waitFor({ state: "detached" });
     assert.equal(await read(`Odd/%FF/b${bytes}`), bytes);
