@@ -18,7 +18,7 @@ export async function startBrowser() {
   return {
     close: () => browser.close(),
     /** Opens a page in a new session. `size` is `desktop` or `phone`, and `scheme` `light` or `dark`. */
-    async open(url, { size = "desktop", scheme = "light" } = {}) {
+    async open(url, { size = "desktop", scheme = "light", hasWorker = true } = {}) {
       const context = await browser.newContext({
         viewport: sizes[size],
         colorScheme: scheme,
@@ -26,6 +26,8 @@ export async function startBrowser() {
         locale: "en-GB",
         reducedMotion: "reduce",
       });
+      // Playwright does not promise that its routes get the requests of a page with a service worker.
+      if (!hasWorker) await context.addInitScript(() => delete Navigator.prototype.serviceWorker);
       const page = await context.newPage();
       page.setDefaultTimeout(15_000);
       page.faults = [];
@@ -40,6 +42,14 @@ export async function startBrowser() {
       return page;
     },
   };
+}
+
+/**
+ * Lets `handle` answer the first requests to `pattern`. Unlike with `times` of Playwright, the route stays,
+ * so that no request of the page meets the moment at which routing ends.
+ */
+export function routeFirst(page, pattern, handle, times = 1) {
+  return page.route(pattern, (route) => (times-- > 0 ? handle(route) : route.fallback()));
 }
 
 /** Logs in as `{ user, password }`. */

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna, ben;
@@ -100,13 +100,13 @@ test("a second user watches, or makes a copy", async () => {
 
 test("a lost race keeps both texts", async () => {
   await server.put("race.txt", "start");
-  const page = await open(anna, "race.txt");
+  const page = await open(anna, "race.txt", { hasWorker: false });
   // Another program of the same user is not bound by the lock. It comes at the last moment.
   const race = async (route) => {
     await server.send("PUT", "/dav/home/race.txt", { body: "from the laptop", by: anna });
     await route.continue();
   };
-  await page.route("**/api/tus*", race, { times: 1 });
+  await routeFirst(page, "**/api/tus*", race);
   await append(page, " typed");
   await page.getByRole("textbox", { name: "race (2).txt" }).waitFor();
   await contains("race.txt", "from the laptop");
@@ -127,7 +127,7 @@ test("nothing typed is lost with the connection, an answer, the session or the p
   await contains("diary.txt", "01");
   await saved(page);
 
-  await page.route("**/api/tus*", (route) => route.fetch().then(() => route.abort()), { times: 1 });
+  await routeFirst(page, "**/api/tus*", (route) => route.fetch().then(() => route.abort()));
   await append(page, "2");
   await contains("diary.txt", "012");
   await saved(page);

@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { dirname, join, relative } from "node:path";
 import { after, before, test } from "node:test";
 import { randomBytes } from "node:crypto";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
 const largeBytes = 24 << 20;
@@ -140,7 +140,7 @@ test("a name that another client takes meanwhile is asked about", async () => {
   await write("race.txt", "mine");
   const page = await open();
   // The answer from before the other file was there.
-  await page.route("**/entries/lookup", (route) => route.fulfill({ json: { items: [null] } }), { times: 1 });
+  await routeFirst(page, "**/entries/lookup", (route) => route.fulfill({ json: { items: [null] } }));
   await drop(page, "race.txt");
   const question = page.getByRole("dialog", { name: "1 file exists already" });
   await question.getByRole("button", { name: "Skip all" }).click();
@@ -176,7 +176,7 @@ test("a reload, an ended session and a lost connection interrupt no upload", asy
   await page.getByRole("button", { name: "Pause" }).click();
   await panel(page).getByText("Paused").waitFor();
   await server.send("DELETE", "/api/auth/sessions", { by: anna });
-  await page.route("**/api/tus/**", (route) => route.abort("connectionreset"), { times: 2 });
+  await routeFirst(page, "**/api/tus/**", (route) => route.abort("connectionreset"), 2);
   await page.getByRole("button", { name: "Go on" }).click();
   const again = page.getByRole("dialog", { name: "Log in" });
   await again.getByLabel("Password").fill(anna.password);

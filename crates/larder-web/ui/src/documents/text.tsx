@@ -77,7 +77,7 @@ export default function Text(props: TextProps) {
   createEffect(on(() => props.file, load));
   onCleanup(draft.close);
   // It could not be loaded once the connection is lost.
-  if (props.canWrite) void import("tus-js-client");
+  if (props.canWrite) import("tus-js-client").catch(() => {});
 
   function type(text: string) {
     // What is on its way is older than this.

@@ -33,7 +33,7 @@ export function SearchButton() {
   onMount(() => {
     addEventListener("keydown", onKeyDown);
     // Loaded ahead, so that no letter is lost that the user types at once.
-    setTimeout(() => void dialog(), patience);
+    setTimeout(() => void dialog().catch(() => {}), patience);
   });
   onCleanup(() => removeEventListener("keydown", onKeyDown));
   return (
