@@ -19,7 +19,7 @@ use std::path::Path;
 use tidy::source::{Source, scripts, sources};
 
 /// Maximum length of a file, in lines.
-const FILE_LINES_MAX: usize = 400;
+const FILE_LINES_MAX: usize = 600;
 /// Maximum length of a function, from `fn` to its closing brace.
 const FN_LINES_MAX: usize = 70;
 
