@@ -51,6 +51,8 @@ struct LogEnd {
     /// Offset up to which the kernel was asked to write.
     started: u32,
     refuses: Option<String>,
+    /// True once the store is being closed.
+    is_finished: bool,
 }
 
 /// An encoded payload.
@@ -111,7 +113,16 @@ impl Appender {
         file.truncate(end.offset().into())?;
         let tail = Tail::new(segment_bytes, end);
         let started = end.offset();
-        let log = LogEnd { file, end, tail, rolled, names_changed: true, started, refuses: None };
+        let log = LogEnd {
+            file,
+            end,
+            tail,
+            rolled,
+            names_changed: true,
+            started,
+            refuses: None,
+            is_finished: false,
+        };
         Ok(Self { segments, segment_bytes, log: Mutex::new(log), group_commit: GroupCommit::default() })
     }
 
@@ -151,10 +162,11 @@ impl Appender {
         self.group_commit.wait_durable(position, || self.end(), || self.sync_now())
     }
 
-    /// Cuts off the zeros behind the last record, because the store is being closed. From now on none are
-    /// written. If this fails, the next start cuts them off.
+    /// Refuses further records, because the store is being closed: the last checkpoint would miss them. Cuts
+    /// off the zeros behind the last record. If that fails, the next start cuts them off.
     pub(crate) fn finish(&self) {
         let mut log = self.log.lock();
+        log.is_finished = true;
         log.tail.finish();
         if let Err(error) = log.cut_tail() {
             tracing::debug!(%error, "zeros remain behind the log");
@@ -231,7 +243,7 @@ impl LogEndGuard<'_> {
         for ChunkRecord { header, stored } in records {
             check_payload(format_args!("chunk {}", header.id), stored.len())?;
         }
-        let begin = self.begin();
+        let begin = self.begin()?;
         self.try_chunks(records).map_err(|error| self.undo(&begin, error))
     }
 
@@ -265,7 +277,7 @@ impl LogEndGuard<'_> {
         for payload in payloads {
             check_payload("value in a commit", payload.bytes.len().max(payload.raw_len as usize))?;
         }
-        let begin = self.begin();
+        let begin = self.begin()?;
         self.try_batch(payloads).map_err(|error| self.undo(&begin, error))
     }
 
@@ -364,8 +376,11 @@ impl LogEndGuard<'_> {
         Ok(())
     }
 
-    fn begin(&self) -> AppendStart {
-        AppendStart { end: self.log.end, file: self.log.file.clone(), rolled: self.log.rolled.len() }
+    fn begin(&self) -> Result<AppendStart> {
+        if self.log.is_finished {
+            return Err(Error::unavailable("the store is closed"));
+        }
+        Ok(AppendStart { end: self.log.end, file: self.log.file.clone(), rolled: self.log.rolled.len() })
     }
 
     /// Undoes all appends since `begin`, so that an incomplete record does not hide later ones. Returns

@@ -392,3 +392,16 @@ fn a_segment_that_is_deleted_meanwhile_does_not_count() {
     std::fs::remove_file(folder.path().join("segments/00000001")).expect("the file is deleted");
     assert_eq!(store.stats().expect("the store is readable").segments, before[1..]);
 }
+
+#[test]
+fn a_closed_store_refuses_late_writes() {
+    let dir = tempfile::tempdir().expect("a folder is made");
+    let store = LogStore::open(dir.path(), QUIET, &parts()).expect("the store opens");
+    set(&store, "nearly", Some(b"kept"));
+    store.close().expect("the store is closed");
+    let lengths = || files(dir.path()).iter().map(|file| Some(file.metadata().ok()?.len())).collect();
+    let closed: Vec<Option<u64>> = lengths();
+    let late = WriteBatch { edits: vec![(b"nlate".to_vec(), Some(vec![1]))], changes: Vec::new() };
+    assert_eq!(store.kv().apply(late).map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
+    assert_eq!(lengths(), closed, "the next start has nothing to replay");
+}
