@@ -1,6 +1,6 @@
 // Measures the app, beside copyparty and dufs where they have the page: `npm run figures` prints a table.
 // Arguments choose rows. LARDER_BIN names the program, which should be a release build; COPYPARTY_BIN and
-// DUFS_BIN name the peers, unless they are in PATH. It needs curl, and 5 GiB of disk.
+// DUFS_BIN name the peers, unless they are in PATH. It needs curl, and 10 GiB of disk.
 
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";

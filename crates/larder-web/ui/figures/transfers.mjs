@@ -70,13 +70,17 @@ async function addInBrowser({ server, newPage }, name, paths) {
 }
 
 export async function upload(given) {
-  const plain = await putLarge(given, "Curl");
   const path = join(given.folder, "large.bin");
-  await writeLarge(path);
-  const own = await addInBrowser(given, "Browser", [path]);
+  const rounds = [];
+  for (let round = 0; round < 3; round++) {
+    const plain = await putLarge(given, `Curl${round}`);
+    await writeLarge(path);
+    rounds.push({ plain, own: await addInBrowser(given, `Browser${round}`, [path]) });
+  }
   await rm(path);
+  const { plain, own } = rounds.sort((one, other) => one.plain / one.own - other.plain / other.own)[1];
   given.print({
-    work: "upload of 1 GiB from the browser",
+    work: "upload of 1 GiB from the browser, median of 3",
     larder: `${speed(own)}, ${times(plain / own)}`,
     beside: [`curl ${speed(plain)}`],
     target: "≥ 0.7 × curl",
