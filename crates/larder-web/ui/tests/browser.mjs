@@ -9,6 +9,17 @@ import { chromium } from "playwright-core";
 const axe = await readFile(fileURLToPath(import.meta.resolve("axe-core/axe.min.js")), "utf8");
 export const sizes = { desktop: { width: 1280, height: 800 }, phone: { width: 390, height: 844 } };
 
+/** With JITTER=300, answers come up to 300 ms late, each by chance. That finds races, in the app and in tests. */
+const jitter = Number(process.env.JITTER ?? 0);
+
+/** Runs in a page. */
+function addJitter(most) {
+  const late = () => new Promise((resolve) => setTimeout(resolve, Math.random() ** 2 * most));
+  const [send, back] = [fetch, history.back.bind(history)];
+  window.fetch = (...request) => send(...request).finally(late);
+  history.back = () => void late().then(back);
+}
+
 export async function startBrowser() {
   const browser = await chromium.launch({
     executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
@@ -28,8 +39,9 @@ export async function startBrowser() {
       });
       // Playwright does not promise that its routes get the requests of a page with a service worker.
       if (!hasWorker) await context.addInitScript(() => delete Navigator.prototype.serviceWorker);
+      if (jitter) await context.addInitScript(addJitter, jitter);
       const page = await context.newPage();
-      page.setDefaultTimeout(15_000);
+      page.setDefaultTimeout(30_000);
       page.faults = [];
       page.on("pageerror", (error) => page.faults.push(String(error.stack)));
       page.on("console", (message) => message.type() === "error" && page.faults.push(message.text()));
@@ -58,6 +70,12 @@ export async function logIn(page, { user, password }) {
   await page.getByLabel("Password").fill(password);
   await page.getByRole("button", { name: "Log in" }).click();
   await page.getByRole("heading", { level: 1, name: "Log in" }).waitFor({ state: "detached" });
+}
+
+/** Presses Escape, and waits until the dialog or the viewer has gone. Until then, it gets the keys. */
+export async function closeByKey(page) {
+  await page.keyboard.press("Escape");
+  await page.getByRole("dialog").waitFor({ state: "detached" });
 }
 
 /** Presses `U`, and chooses files. */

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { assertNoFaults, closeByKey, logIn, startBrowser } from "./browser.mjs";
 import { pdf } from "./pdf.mjs";
 import { startServer } from "./server.mjs";
 
@@ -97,7 +97,7 @@ test("names are text in lists, the viewer, details, search, links and deleted fi
     await page.getByRole("dialog").getByRole("heading", { name }).waitFor();
     await page.getByRole("textbox", { name }).waitFor();
     await assertHarmless(page);
-    await page.keyboard.press("Escape");
+    await closeByKey(page);
   }
   await page.keyboard.press("/");
   await page.getByRole("combobox").fill("xss");
@@ -135,7 +135,7 @@ test("contents run neither in the viewer nor at their own addresses", async () =
     await page.getByRole("dialog").locator(shown).first().waitFor();
     if (name === "a.pdf") await page.getByRole("group", { name: "Page 1" }).click();
     await assertHarmless(page);
-    await page.keyboard.press("Escape");
+    await closeByKey(page);
   }
   // Even a fault in the app could not make a file of a user its script.
   const address = "/api/projects/home/files/Files/a.txt";

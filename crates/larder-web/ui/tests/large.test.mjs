@@ -22,7 +22,6 @@ const scroll = (page, part) =>
 
 async function openMany(options) {
   const page = await browser.open(`${server.url}/p/home/Many`, options);
-  page.setDefaultTimeout(30_000);
   await logIn(page, anna);
   await row(page, 0).waitFor();
   return page;

@@ -1,6 +1,5 @@
 // Logging in: the first time, with a wrong password, and again in the middle of work.
 
-import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
@@ -53,5 +52,5 @@ test("after the end of a session, work goes on where it was", async () => {
   await dialog.getByLabel("Password").fill(anna.password);
   await dialog.getByRole("button", { name: "Log in" }).click();
   await file.waitFor({ state: "detached" });
-  assert.equal(await page.getByText("Deleted “a.txt”").isVisible(), true);
+  await page.getByText("Deleted “a.txt”").waitFor();
 });

@@ -8,7 +8,7 @@ import { createServer, request } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, closeByKey, logIn, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, proxy, folder, anna;
@@ -235,7 +235,7 @@ test("folders that were seen stay readable without a connection, until the log-o
   await page.getByRole("link", { name: "Trip" }).click();
   await page.getByRole("link", { name: "plan.txt" }).click();
   assert.equal(await page.getByRole("textbox", { name: "plan.txt" }).inputValue(), "leave at nine");
-  await page.keyboard.press("Escape");
+  await closeByKey(page);
   const { app, seen } = await storedBy(page);
   assert.deepEqual(
     app.filter((path) => !path.startsWith("/files/assets/")),
