@@ -21,18 +21,22 @@ type Listener = (events: FileEvent[] | null) => void;
 
 const retryMin = 500;
 const retryMax = 30_000;
+/** How long the first page waits for the events, in milliseconds. */
+const patience = 1000;
 
 const listeners = new Set<Listener>();
 const [isOnline, setOnline] = createSignal(true);
 /** False while the server cannot be reached. */
 export { isOnline };
 let isLive = false;
+/** True if pages may have loaded something while no events arrived. */
+let isBehind = false;
 
 let socket: WebSocket | undefined;
 let wait = retryMin;
 
 addEventListener("offline", checkConnection);
-addEventListener("online", () => wait > retryMin && connect());
+addEventListener("online", () => wait > retryMin && open());
 
 /** Calls `listener` for each event until the returned function is called. */
 export function onEvents(listener: Listener): () => void {
@@ -40,17 +44,27 @@ export function onEvents(listener: Listener): () => void {
   return () => listeners.delete(listener);
 }
 
-/** Begins to follow the events. */
-export function connect() {
-  if (socket) return;
+/** Begins to follow the events. Resolves when they arrive, or when pages should no longer wait for that. */
+export async function connect() {
+  if (isLive) return;
+  await new Promise((resolve) => {
+    const opened = open();
+    for (const outcome of ["open", "close"]) opened.addEventListener(outcome, resolve);
+    setTimeout(resolve, patience);
+  });
+  isBehind ||= !isLive;
+}
+
+function open(): WebSocket {
+  if (socket) return socket;
   const opened = new WebSocket(`${location.origin.replace(/^http/, "ws")}${base}/api/events`);
   socket = opened;
   opened.onopen = () => {
-    const wasLost = wait > retryMin;
     wait = retryMin;
     isLive = true;
     setOnline(true);
-    if (wasLost) notify(null);
+    if (isBehind) notify(null);
+    isBehind = false;
   };
   opened.onmessage = ({ data }) => {
     const message = JSON.parse(data);
@@ -61,6 +75,7 @@ export function connect() {
     connectLater();
     void checkConnection();
   };
+  return opened;
 }
 
 /** Finds out whether the server can be reached. Some proxies pass no WebSockets. */
@@ -73,7 +88,8 @@ export async function checkConnection() {
 function connectLater() {
   disconnect();
   isLive = false;
-  setTimeout(connect, wait * (0.5 + Math.random() / 2));
+  isBehind = true;
+  setTimeout(open, wait * (0.5 + Math.random() / 2));
   wait = Math.min(wait * 2, retryMax);
 }
 

@@ -6,6 +6,9 @@ const answersMax = 200;
 /** How long an answer is shown again, in milliseconds. */
 const keptFor = 24 * 3600 * 1000;
 
+/** The last use of the store. One follows the other, so that nothing is kept after it was forgotten. */
+let lastUse: Promise<unknown> = Promise.resolve();
+
 /** Returns true for the paths of the answers that are remembered. */
 export function isRemembered(path: string): boolean {
   return /^\/api\/projects(\/[^/]+\/entries)?$/.test(path);
@@ -32,9 +35,14 @@ export async function forget() {
   await withStore(() => caches.delete(storeName));
 }
 
-async function withStore<Result>(work: (store: Cache) => Promise<Result>): Promise<Result | undefined> {
-  return window.caches
-    ?.open(storeName)
-    .then(work)
-    .catch(() => undefined);
+/** Forgets all answers, unless `isOwn` returns true for the one to `address`. */
+export function forgetUnless(address: string, isOwn: (text: string) => boolean) {
+  void withStore(async (store) => {
+    const kept = await (await store.match(address))?.text();
+    if (!kept || !isOwn(kept)) await caches.delete(storeName);
+  });
+}
+
+function withStore<Result>(work: (store: Cache) => Promise<Result>): Promise<Result | undefined> {
+  return (lastUse = lastUse.then(() => window.caches?.open(storeName).then(work)).catch(() => undefined));
 }

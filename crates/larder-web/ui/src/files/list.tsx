@@ -6,10 +6,8 @@ import { goWith } from "../address";
 import { Icon } from "../parts/icon";
 import { Rows, type RowsView } from "../parts/rows";
 import { words } from "../words";
-import type { Drag } from "./drag";
 import type { Folder, SortKey } from "./folder";
-import { Row, type RowActions } from "./row";
-import type { Selection } from "./selection";
+import { Row, type RowList } from "./row";
 
 const texts = words({
   en: { files: "Files", name: "Name", where: "Where", changed: "Changed", size: "Size", all: "Select all" },
@@ -26,10 +24,7 @@ const texts = words({
 const rowHeights = { desk: 40, phone: 58 };
 const phone = matchMedia("(max-width: 700px)");
 
-interface ListProps extends RowActions {
-  folder: Folder;
-  selection: Selection;
-  drag: Drag;
+interface ListProps extends RowList {
   total: number;
   view: (view: RowsView) => void;
   onKeyDown: (event: KeyboardEvent) => void;
@@ -88,7 +83,7 @@ export function List(props: ListProps) {
         }}
         ref={(view) => props.view((rows = view))}
       >
-        {(index) => <Row index={index} {...props} />}
+        {(index) => <Row list={props} index={index} />}
       </Rows>
     </div>
   );

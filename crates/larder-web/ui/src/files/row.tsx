@@ -49,62 +49,70 @@ export interface RowActions {
   isGone?: (entry: Entry) => boolean;
 }
 
-interface RowProps extends RowActions {
-  index: number;
+/** What all rows of a list share. It is passed as one value: spreading it would slow each row down. */
+export interface RowList extends RowActions {
   folder: Folder;
   selection: Selection;
   drag: Drag;
 }
 
-export function Row(props: RowProps) {
-  const entry = createMemo(() => props.folder.row(props.index));
+export function Row({ list, index }: { list: RowList; index: number }) {
   return (
-    <Show when={entry()} fallback={<div class="line bones" role="row" aria-rowindex={props.index + 2} />}>
-      {(shown) => <EntryRow {...props} entry={shown()} />}
+    <Show
+      when={list.folder.row(index)}
+      fallback={<div class="line bones" role="row" aria-rowindex={index + 2} />}
+    >
+      {(entry) => <EntryRow list={list} index={index} entry={entry()} />}
     </Show>
   );
 }
 
-function EntryRow(props: RowProps & { entry: Entry }) {
-  const isPicked = () => props.selection.has(props.entry.id);
-  const isActive = () => props.selection.active() === props.index;
+function EntryRow(props: { list: RowList; index: number; entry: Entry }) {
+  const { list, index } = props;
+  const drop = list.drag.onto(() => (props.entry.type === "folder" ? props.entry : undefined));
+  const changed = createMemo(() => when(props.entry.modified_at));
+  const amount = createMemo(() => extent(props.entry));
+  const isPicked = () => list.selection.has(props.entry.id);
+  const isActive = () => list.selection.active() === index;
 
   function onClick(event: MouseEvent) {
     // A link, a button or a field does its own work.
     if ((event.target as Element).closest("a, button, input")) return;
     // A finger has no double click, and no Ctrl key.
     const isTap = (event as PointerEvent).pointerType === "touch";
-    if (isTap && props.selection.picked().size === 0) props.onOpen(props.entry);
-    else if (event.shiftKey) void props.selection.extend(props.index);
-    else if (isTap || event.ctrlKey || event.metaKey) props.selection.toggle(props.index);
-    else props.selection.only(props.index);
+    if (isTap && list.selection.picked().size === 0) list.onOpen(props.entry);
+    else if (event.shiftKey) void list.selection.extend(index);
+    else if (isTap || event.ctrlKey || event.metaKey) list.selection.toggle(index);
+    else list.selection.only(index);
   }
 
   return (
     <div
-      id={`row-${props.index}`}
+      id={`row-${index}`}
       class="line"
       classList={{
         picked: isPicked(),
         active: isActive(),
-        gone: props.isGone?.(props.entry),
-        target: props.drag.target() === props.entry.id,
+        gone: list.isGone?.(props.entry),
+        target: list.drag.target() === props.entry.id,
       }}
       role="row"
-      aria-rowindex={props.index + 2}
+      aria-rowindex={index + 2}
       aria-selected={isPicked()}
-      draggable={props.renaming !== props.entry.id}
+      draggable={list.renaming !== props.entry.id}
       onClick={onClick}
-      onDblClick={() => props.onOpen(props.entry)}
+      onDblClick={() => list.onOpen(props.entry)}
       onContextMenu={(event) => {
-        if (!isPicked()) props.selection.only(props.index);
-        props.onMenu(event, props.entry);
+        if (!isPicked()) list.selection.only(index);
+        list.onMenu(event, props.entry);
       }}
       onDragStart={(event) => {
-        if (!isPicked()) props.selection.only(props.index);
-        props.drag.start(event, props.selection.entries());
+        if (!isPicked()) list.selection.only(index);
+        list.drag.start(event, list.selection.entries());
       }}
-      {...props.drag.onto(() => (props.entry.type === "folder" ? props.entry : undefined))}
+      onDragOver={drop.onDragOver}
+      onDragLeave={drop.onDragLeave}
+      onDrop={drop.onDrop}
     >
       <span role="gridcell">
         <button
@@ -115,40 +123,35 @@ function EntryRow(props: RowProps & { entry: Entry }) {
           aria-label={texts().select(props.entry.name)}
           tabindex="-1"
           onClick={(event) =>
-            event.shiftKey ? void props.selection.extend(props.index) : props.selection.toggle(props.index)
+            event.shiftKey ? void list.selection.extend(index) : list.selection.toggle(index)
           }
         >
           <Icon name="check" small />
         </button>
       </span>
       <span class="ic" role="gridcell">
-        <Thumbnail folder={props.folder.address()} entry={props.entry} edge={64} />
+        <Thumbnail folder={list.folder.address()} entry={props.entry} edge={64} />
       </span>
       <span class="two" role="gridcell">
-        <Show when={props.renaming === props.entry.id} fallback={<Name {...props} />}>
-          <NewName name={props.entry.name} onEnd={(name) => props.onRename(props.entry, name)} />
+        <Show when={list.renaming === props.entry.id} fallback={<Name list={list} entry={props.entry} />}>
+          <NewName name={props.entry.name} onEnd={(name) => list.onRename(props.entry, name)} />
         </Show>
         <small class="dim phone clip">
-          {[
-            props.placeOf?.(props.entry),
-            when(props.entry.modified_at),
-            extent(props.entry),
-            holder(props.entry),
-          ]
+          {[list.placeOf?.(props.entry), changed(), amount(), holder(props.entry)]
             .filter(Boolean)
             .join(" · ")}
         </small>
       </span>
-      <Where entry={props.entry} isPast={!!props.folder.address().at} />
+      <Where entry={props.entry} isPast={!!list.folder.address().at} />
       <span
         class="num dim desk"
         role="gridcell"
         onMouseEnter={(event) => (event.currentTarget.title = exactly(props.entry.modified_at))}
       >
-        {when(props.entry.modified_at)}
+        {changed()}
       </span>
       <span class="num dim desk" role="gridcell">
-        {extent(props.entry)}
+        {amount()}
       </span>
       <span class="more" role="gridcell">
         <button
@@ -156,8 +159,8 @@ function EntryRow(props: RowProps & { entry: Entry }) {
           tabindex="-1"
           aria-label={texts().more(props.entry.name)}
           onClick={(event) => {
-            if (!isPicked()) props.selection.only(props.index, false);
-            props.onMenu(event, props.entry);
+            if (!isPicked()) list.selection.only(index, false);
+            list.onMenu(event, props.entry);
           }}
         >
           <Icon name="more" />
@@ -167,16 +170,17 @@ function EntryRow(props: RowProps & { entry: Entry }) {
   );
 }
 
-function Name(props: RowProps & { entry: Entry }) {
-  const project = () => projectOf(props.entry, props.folder.address().project);
-  const address = () => toFolder(project(), props.entry.path, props.folder.address().at);
+function Name(props: { list: RowList; entry: Entry }) {
+  const { list } = props;
+  const project = () => projectOf(props.entry, list.folder.address().project);
+  const address = () => toFolder(project(), props.entry.path, list.folder.address().at);
 
   /** Opens with a click on the name, like a link, unless keys or earlier clicks select. */
   function onClick(event: MouseEvent) {
     const selects = event.ctrlKey || event.metaKey || event.shiftKey;
     if (selects) return;
     event.preventDefault();
-    props.onOpen(props.entry);
+    list.onOpen(props.entry);
   }
 
   return (
@@ -184,13 +188,13 @@ function Name(props: RowProps & { entry: Entry }) {
       <a href={address()} tabindex="-1" draggable={false} onClick={onClick}>
         {visible(props.entry.name)}
       </a>
-      <Show when={props.placeOf}>
-        <small class="dim clip desk">{props.placeOf!(props.entry)}</small>
+      <Show when={list.placeOf}>
+        <small class="dim clip desk">{list.placeOf!(props.entry)}</small>
       </Show>
-      <Show when={!props.folder.address().at}>
+      <Show when={!list.folder.address().at}>
         <Marks project={project()} entry={props.entry} />
       </Show>
-      <Show when={now(props.folder, props.entry)}>
+      <Show when={now(list.folder, props.entry)}>
         {(text) => (
           <span class="tag now">
             <Icon name="ring" small />

@@ -21,7 +21,8 @@ export function openDialog(content: DialogContent) {
 export function DialogHost() {
   return (
     <Show when={opened()} keyed>
-      {(content) => content(() => setOpened(undefined))}
+      {/* A browser reports the end of a dialog late. The next one may be open by then. */}
+      {(content) => content(() => setOpened((now) => (now === content ? undefined : now)))}
     </Show>
   );
 }

@@ -6,7 +6,7 @@ import { For, createEffect, createMemo, createSignal, onCleanup, onMount, type J
 /** Browsers end a page at some 16 million pixels, on sharp screens earlier. A longer list scrolls faster. */
 const heightMax = 8_000_000;
 /** Rows beyond the edges, so that none is missing while the browser scrolls. */
-const spare = 6;
+const spareMax = 6;
 
 export interface RowsView {
   /** Scrolls as little as necessary to show a row. */
@@ -33,7 +33,8 @@ interface RowsProps {
 export function Rows(props: RowsProps) {
   let box!: HTMLDivElement;
   const [top, setTop] = createSignal(0);
-  const [room, setRoom] = createSignal(innerHeight);
+  const [room, setRoom] = createSignal(0);
+  const [spare, setSpare] = createSignal(0);
   const scroller = () => box.parentElement!;
   const whole = () => props.total * props.height;
   const shown = () => Math.min(whole(), heightMax);
@@ -41,9 +42,9 @@ export function Rows(props: RowsProps) {
   const scale = () => (whole() > shown() ? (whole() - room()) / (shown() - room()) : 1);
   /** Where the visible part begins in the whole list. */
   const from = () => top() * scale();
-  const first = createMemo(() => Math.max(0, Math.floor(from() / props.height) - spare));
+  const first = createMemo(() => Math.max(0, Math.floor(from() / props.height) - spare()));
   const last = createMemo(
-    () => Math.min(props.total, Math.ceil((from() + room()) / props.height) + spare) - 1,
+    () => Math.min(props.total, Math.ceil((from() + room()) / props.height) + spare()) - 1,
   );
   const indexes = createMemo(() => Array.from({ length: last() - first() + 1 }, (_, at) => first() + at));
   /** Moves rows from their place in the whole list to that in the page. Always 0 for lists that fit. */
@@ -55,6 +56,9 @@ export function Rows(props: RowsProps) {
   };
   onMount(() => {
     const list = scroller();
+    measure();
+    // The visible rows are painted first.
+    requestAnimationFrame(() => setTimeout(() => setSpare(spareMax)));
     const observer = new ResizeObserver(measure);
     observer.observe(list);
     list.addEventListener("scroll", measure, { passive: true });
@@ -62,7 +66,7 @@ export function Rows(props: RowsProps) {
     const fitting = () => Math.max(1, Math.floor(room() / props.height) - 1);
     props.ref({ show, fitting, first: () => Math.ceil(from() / props.height), shift });
   });
-  createEffect(() => props.total > 0 && props.onLook(first(), last()));
+  createEffect(() => last() >= 0 && props.onLook(first(), last()));
 
   function show(index: number) {
     const start = index * props.height;

@@ -5,6 +5,8 @@ import type { DeletedFile, Entry, Page } from "../api/types";
 
 /** The most entries in a request. */
 const pageLength = 1000;
+/** The first page is short, so that the first rows come soon. */
+const firstLength = 100;
 
 export interface Compared {
   then: Entry;
@@ -29,7 +31,7 @@ export async function findNow(project: string, paths: string[]): Promise<(Entry 
 export async function* compare(project: string, path: string, at: string): AsyncGenerator<Compared[]> {
   let cursor: string | undefined;
   do {
-    const query = { path, at, cursor, limit: pageLength };
+    const query = { path, at, cursor, limit: cursor ? pageLength : firstLength };
     const page: Page<Entry> = await call("GET", ofProject(project, "entries"), { query });
     const paths = page.items.map((entry) => entry.path);
     const now = await findNow(project, paths);

@@ -5,7 +5,7 @@ import { createSignal } from "solid-js";
 import { base } from "../address";
 import { call, setCsrfToken, type Problem } from "../api/call";
 import { connect, disconnect } from "../api/events";
-import { forget, recall, remember } from "../api/offline";
+import { forget, forgetUnless, recall, remember } from "../api/offline";
 import type { Me, Server } from "../api/types";
 import { loadProjects } from "../frame/projects";
 import { signWithPasskey } from "./passkeys";
@@ -51,19 +51,27 @@ export function keepSession() {
 
 /** Finds out what this server is, and who is logged in. */
 export async function begin() {
-  const last: { about: Server; user: Me } | null = JSON.parse((await recall(lastLogIn)) ?? "null");
   try {
     const about = setServer(await call<Server>("GET", "/api/server"));
-    if (about.user !== last?.user.user) await forget();
-    if (!about.user) return void setMe(null);
-    // The first page needs both. It asks for the projects again if they are missing.
-    const [own] = await Promise.all([call<Me>("GET", "/api/me"), loadProjects().catch(() => {})]);
-    enter(own);
+    forgetUnless(lastLogIn, (last) => JSON.parse(last).user.user === about.user);
+    if (about.user) enter(await prepare());
+    else setMe(null);
   } catch (error) {
+    const last: { about: Server; user: Me } | null = JSON.parse((await recall(lastLogIn)) ?? "null");
     if (!last || (error as Problem).status !== 0) throw error;
     setServer(last.about);
+    void connect();
     enter(last.user);
   }
+}
+
+/**
+ * Gets what the first page needs: without the projects, it would not know what the user may change, and
+ * without the events, it would miss changes. It asks for the projects again if they are missing.
+ */
+async function prepare(): Promise<Me> {
+  const [own] = await Promise.all([call<Me>("GET", "/api/me"), loadProjects().catch(() => {}), connect()]);
+  return own;
 }
 
 /** Logs in. Throws a `Problem` for a wrong name, password or code. */
@@ -77,7 +85,7 @@ export async function logInWithPasskey() {
 
 async function logInAt(path: string, body: object) {
   await call("POST", path, { body, isLogIn: true });
-  const own = await call<Me>("GET", "/api/me");
+  const own = await prepare();
   // What the page shows belongs to the one who was logged in before.
   if (me() && me()?.user !== own.user) location.reload();
   else enter(own);
@@ -99,7 +107,6 @@ function enter(user: Me) {
   setCsrfToken(user.csrf_token ?? null);
   setMe(user);
   remember(lastLogIn, JSON.stringify({ about: server(), user }));
-  connect();
   setLogInReason(undefined);
   renewed = undefined;
   renew();

@@ -39,8 +39,6 @@ export function send(
 
 async function attempt(sent: SentFile, signal: AbortSignal, onProgress: (bytes: number) => void) {
   const { project, path, file, replaces } = sent;
-  // Fails if the file has gone or was changed. A request would only seem to lose its connection.
-  await file.slice(0, 1).arrayBuffer();
   const { Upload } = await import("tus-js-client");
   const isLarge = file.size >= largeBytes;
   await new Promise<void>((resolve, reject) => {
@@ -74,6 +72,10 @@ async function attempt(sent: SentFile, signal: AbortSignal, onProgress: (bytes: 
       if (earlier) upload.resumeFromPreviousUpload(earlier);
       if (!signal.aborted) upload.start();
     })();
+  }).catch(async (error) => {
+    // Fails if the file has gone or was changed. The request only seems to have lost its connection then.
+    await file.slice(0, 1).arrayBuffer();
+    throw error;
   });
 }
 
