@@ -23,7 +23,7 @@ const TESTED_ELSEWHERE: [&str; 5] = [
 /// Requests that create nothing, or nothing that could be there twice. A new one belongs here only if that is
 /// true for it, too.
 const NO_CREATIONS: &[&str] = &[
-    // Their answers are not remembered: see docs/decisions/0281-log-ins-are-not-remembered.md.
+    // Their answers are not remembered: see `docs/design/people.md`.
     "/api/auth/login",
     "/api/auth/login/link",
     "/api/auth/login/passkey",
