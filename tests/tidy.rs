@@ -236,6 +236,11 @@ fn banned_words_are_absent() {
 }
 
 #[test]
+fn code_names_pages_that_exist() {
+    fail_on(product().iter().flat_map(|source| tidy::pages::missing_pages(root(), source)).collect());
+}
+
+#[test]
 fn pages_name_files_and_tests_that_exist() {
     let page = std::fs::read_to_string(root().join("tests/README.md")).expect("the page about tests is read");
     let missing = tidy::pages::missing_tests(&page, &sources(root(), &["crates", "tests"]));

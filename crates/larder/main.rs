@@ -2,6 +2,8 @@
 //!
 //! Only this crate reads the environment and asks the system for randomness. The behaviour of a drive
 //! is in larder-drive and must not be duplicated here.
+//!
+//! See `docs/design/program.md`.
 
 mod accept;
 mod actor;

@@ -26,6 +26,13 @@ pub fn dead_links(root: &Path) -> Vec<String> {
     faults
 }
 
+/// Returns the pages below `docs/` that `source` names in backquotes, and that do not exist.
+pub fn missing_pages(root: &Path, source: &Source) -> Vec<String> {
+    let names = source.text.split('`').filter(|name| name.starts_with("docs/"));
+    let missing = names.filter(|name| !root.join(name).exists());
+    missing.map(|name| format!("{}: {name} does not exist", source.path)).collect()
+}
+
 /// Returns the tests that `page` names and that no source has. Names are words in backquotes with at least
 /// two underscores.
 pub fn missing_tests(page: &str, sources: &[Source]) -> Vec<String> {

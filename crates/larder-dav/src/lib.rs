@@ -22,6 +22,8 @@
 //!
 //! Symlinks are followed inside a project (see [`path`]). Dangling links, device nodes, FIFOs and
 //! sockets are hidden. MOVE and DELETE act on the link itself.
+//!
+//! See `docs/design/webdav.md` and `docs/decisions/0123-all-webdav-methods-are-our-own.md`.
 
 mod archive;
 mod body;

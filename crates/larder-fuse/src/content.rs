@@ -1,5 +1,7 @@
 //! Requests about the content of files. `larder_drive::Mount` decides what they do. Reads are in `operation`,
 //! because the thread that receives their last chunk answers them.
+//!
+//! See `docs/decisions/0521-an-append-is-never-taken-for-an-overwrite.md`.
 
 use crate::attributes::CallingProcess;
 use crate::errno::{self, Failure, FuseResult};

@@ -4,6 +4,8 @@
 //! or no one does, see [`FuseOptions::default_permissions`]. The threads that take requests must never wait
 //! for anything but the local disk, and an answer must never be ENOSYS if the kernel would then stop sending
 //! the operation. [`spawn`] mounts; [`FuseMount`] represents the mount while it exists.
+//!
+//! See `docs/design/mounts.md`.
 
 mod adapter;
 mod attributes;

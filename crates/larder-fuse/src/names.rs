@@ -1,4 +1,6 @@
 //! Requests about names: looking up, creating, linking, renaming and removing.
+//!
+//! See `docs/decisions/0155-files-without-a-name-are-refused.md`.
 
 use crate::errno::FuseResult;
 use crate::owners::Owners;

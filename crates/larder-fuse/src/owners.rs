@@ -1,5 +1,7 @@
 //! The owners that a mount shows, and those of new files. It must never store the number of a user on another
 //! machine, unless both machines share their accounts: on the server, it may be that of someone else.
+//!
+//! See `docs/decisions/0430-in-a-mount-of-a-project-the-role-decides.md`.
 
 use crate::FuseOptions;
 use fuser::FileAttr;

@@ -6,6 +6,8 @@
 //! Dropping a [`Job`] stops it: a waiting job leaves the queue, a running one sees the flag of
 //! [`larder_core::stop`]. A [`MemoryBudget`] limits the bytes that the bodies of requests hold, and an
 //! [`Intake`] writes a body in jobs while it arrives. [`Coding`] compresses answers.
+//!
+//! See `docs/design/http.md` and `docs/decisions/0080-users-share-threads-and-memory-fairly.md`.
 
 #![warn(unreachable_pub)]
 

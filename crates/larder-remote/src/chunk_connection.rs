@@ -3,6 +3,8 @@
 //! The calling thread drives its connection itself, and each chunk is read from the socket into its own
 //! memory. Through the pool of [`ApiClient`], another thread would have to wake for every piece of 32 KiB,
 //! wake the caller, and have it copied.
+//!
+//! See `docs/decisions/0131-chunks-have-connections-of-their-own.md`.
 
 use crate::connection::ApiClient;
 use crate::connector::CONNECT;

@@ -3,6 +3,8 @@
 //!
 //! A device may send wrong bytes or be out of reach. So each chunk is verified here, and missing chunks are
 //! fetched from the server.
+//!
+//! See `docs/decisions/0324-readers-nearby-ask-the-holder.md`.
 
 use crate::chunk_connection::{ChunkCallback, ChunkConnections, ChunkFetch};
 use crate::connection::ApiClient;

@@ -10,6 +10,8 @@
 //! | 5 | | the rest of the key |
 //!
 //! So all nodes of all projects have two prefixes, and garbage collection cannot miss a project.
+//!
+//! See `docs/decisions/0170-a-project-is-a-catalog-of-its-own.md`.
 
 use crate::catalog::{CatalogChange, Cursor};
 use crate::kv::{KeyValue, Kv, WriteBatch};

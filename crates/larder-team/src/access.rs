@@ -1,5 +1,7 @@
 //! Decides what a caller may do in a project, and who may give or take access. Every door asks here, and
 //! nothing else decides.
+//!
+//! See `docs/design/people.md` and `docs/decisions/0175-admins-see-projects-not-files.md`.
 
 use crate::Team;
 use crate::callers::Caller;

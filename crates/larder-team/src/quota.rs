@@ -3,6 +3,8 @@
 //! The drive of a project enforces the project's own quota. The quota of the payer is shared by all projects
 //! for which this user pays: a drive asks here for the remaining bytes. Deleted files do not count, so
 //! deleting files frees quota at once.
+//!
+//! See `docs/decisions/0177-quotas-count-present-files.md`.
 
 use crate::access::unknown_project;
 use crate::records::{Project, Versioned};

@@ -3,6 +3,8 @@
 //!
 //! A new project may take the name of a deleted one. The deleted one then has a number behind its name, also
 //! after a restore, as long as the other one is there.
+//!
+//! See `docs/decisions/0176-members-name-projects-themselves.md`.
 
 use crate::Team;
 use crate::access::{HOME, ResolvedProject, unknown_project};

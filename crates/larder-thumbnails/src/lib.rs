@@ -8,6 +8,8 @@
 //! [`Thumbnails`] makes a thumbnail when someone asks for it, and stores it under the name of the content.
 //! All of them can be made again, so they are in no backup, and `shelf` drops those that were not used for
 //! longest.
+//!
+//! See `docs/decisions/0486-pictures-are-decoded-without-rights.md`.
 
 #![warn(unreachable_pub)]
 

@@ -1,5 +1,7 @@
 //! The web app as a server sends it: the files that `npm run build` made from `ui/`, and the content policy
 //! of its page. The app itself is in `ui/`; building Larder needs no Node.
+//!
+//! See `docs/decisions/0480-the-web-app-has-few-parts.md`.
 
 use flate2::read::GzDecoder;
 use std::io::Read;

@@ -1,5 +1,7 @@
 //! Carries out calls of the REST API for commands about people and projects: the same handlers answer
 //! requests over HTTP.
+//!
+//! See `docs/decisions/0180-commands-call-the-rest-api.md`.
 
 use super::handlers::Operator;
 use larder_api::RestCall;

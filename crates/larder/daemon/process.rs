@@ -1,4 +1,6 @@
 //! Settings of the whole process: the umask, the number of open files, and the allocator.
+//!
+//! See `docs/decisions/0163-jemalloc-is-the-allocator.md`.
 
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};

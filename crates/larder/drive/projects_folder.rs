@@ -3,6 +3,8 @@
 //! If this process may mount, an empty folder in memory covers it, so that mount(8), fstab and systemd find a
 //! mount there. For other users it stays a plain folder, because fusermount3 cannot enter a mount that
 //! excludes other users.
+//!
+//! See `docs/decisions/0261-all-projects-are-mounts-in-one-folder.md`.
 
 use super::mount_table::{self, MountEntry};
 use larder_core::{Error, Result};

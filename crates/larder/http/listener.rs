@@ -1,6 +1,8 @@
 //! Accepts connections up to a limit, and lets them finish at shutdown. `connection_pool` chooses which one
 //! closes for a new one. Event streams must end first at shutdown: their connections last as long as their
 //! clients.
+//!
+//! See `docs/design/http.md`.
 
 use super::connection::Connection;
 use super::connection_pool::ConnectionPool;

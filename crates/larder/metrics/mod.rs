@@ -3,6 +3,8 @@
 //! The parts of the program count for themselves. Their numbers are read when the text is requested, and
 //! registered by name in a registry that exists only for this text. `docs/guide/monitoring.md` lists all
 //! metrics, and a test compares it with the text.
+//!
+//! See `docs/decisions/0121-metrics-are-read-when-they-are-requested.md`.
 
 mod labelled;
 

@@ -15,6 +15,8 @@
 //!   others.
 //!
 //! Devices have a protocol of their own: the rest of this crate.
+//!
+//! See `docs/design/api.md`.
 
 mod access;
 mod append_locks;

@@ -2,6 +2,8 @@
 //!
 //! A byte that is not UTF-8 is written as the replacement character with two hexadecimal digits, such as
 //! `caf\u{fffd}E9`. All other names stay as they are, unless they would look like that.
+//!
+//! See `docs/decisions/0507-names-lose-no-byte-in-json.md`.
 
 use std::borrow::Cow;
 use std::fmt::Write;

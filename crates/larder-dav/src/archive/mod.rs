@@ -3,6 +3,8 @@
 //!
 //! - `layout` decides where each byte is, before any file is read. `records` are the bytes besides the files.
 //! - `stream` produces the bytes, and `sums` remembers the checksums that it needs.
+//!
+//! See `docs/decisions/0193-archives-have-a-fixed-layout.md`.
 
 mod layout;
 mod records;

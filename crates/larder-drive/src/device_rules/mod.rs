@@ -6,6 +6,8 @@
 //!
 //! - `filtered_catalog` filters a catalog; `match_cache` caches how the rules match along a path.
 //! - `path` finds the path of a node; `rule_changes` finds the names that a change of the rules affects.
+//!
+//! See `docs/design/devices.md`.
 
 mod filtered_catalog;
 mod match_cache;

@@ -15,6 +15,8 @@
 //! - `pinned_files` adds the files that rules keep on this device.
 //! - `source` is where chunks come from. On a server, these are the devices that hold contents of a project.
 //! - `reading_program` identifies the reading process, and `causes` remembers why something was fetched.
+//!
+//! See `docs/design/devices.md`.
 
 mod calls;
 mod causes;

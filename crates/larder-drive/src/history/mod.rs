@@ -7,6 +7,8 @@
 //!
 //! The catalog records history with each commit, and the purge of the drive removes what is past its end.
 //! This module removes nothing: what a restored state replaces stays in the history.
+//!
+//! See `docs/design/catalog.md`.
 
 mod batches;
 mod deleted;

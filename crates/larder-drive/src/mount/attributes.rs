@@ -1,5 +1,7 @@
 //! Attributes and extended attributes in a mount. Owner, mode and times of a new file wait in `live` for its
 //! first commit, because programs that copy files set them one by one.
+//!
+//! See `docs/decisions/0143-attributes-of-new-files-wait-for-the-close.md`.
 
 use super::file::WorkingFile;
 use super::live::Xattr;

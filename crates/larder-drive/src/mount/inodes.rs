@@ -4,6 +4,8 @@
 //! The kernel ties cached pages, size and memory mappings to an inode, and a process must keep the content
 //! that it opened. So content that another door puts in its place gets a new number, as if a new file had
 //! been renamed over the old one. The old number stays with the old content until the kernel forgets it.
+//!
+//! See `docs/decisions/0040-replaced-content-gets-another-inode.md`.
 
 use super::file::WorkingFile;
 use super::id_blocks::IdBlocks;

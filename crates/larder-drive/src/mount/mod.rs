@@ -18,6 +18,8 @@
 //!
 //! Bounds: 80 MiB of memory for the written bytes of all files ([`MEMORY_MAX_BYTES`]). Beyond that, and for
 //! random writes, each open file has a sparse staging file on the disk of the store.
+//!
+//! See `docs/design/mounts.md` and `docs/design/sync.md`.
 
 mod attributes;
 mod budget;

@@ -2,6 +2,8 @@
 //!
 //! If another device replaces a file that is open for writing here, its writers continue with the old
 //! content. Their changes are never lost, and never overwrite the new content.
+//!
+//! See `docs/decisions/0042-open-writers-keep-their-content.md`.
 
 use super::file::WorkingFile;
 use crate::conflict::{Conflict, ConflictSubject};

@@ -6,6 +6,8 @@
 //!
 //! `sorted` keeps the names in the parts of `block`, `letters` says which letters count as the same, and
 //! `memory` limits the names of all projects together.
+//!
+//! See `docs/decisions/0260-names-are-searched-in-memory.md`.
 
 mod block;
 mod letters;

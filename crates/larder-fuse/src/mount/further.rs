@@ -2,6 +2,8 @@
 //!
 //! They are bind mounts of the first one. So the kernel has one file system for all of them: one page cache,
 //! one set of locks, one connection. With a connection for each, programs would undo one another's writes.
+//!
+//! See `docs/decisions/0425-a-drive-is-mounted-once.md`.
 
 use crate::FuseOptions;
 use crate::mount::mountinfo::{Entry, KIND};

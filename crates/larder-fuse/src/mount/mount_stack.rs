@@ -4,6 +4,8 @@
 //! A dead mount stays in place until a new mount covers it or a user unmounts it; programs get errors in the
 //! meantime. If it were unmounted first, programs would write into the folder below, and the next mount would
 //! hide those files.
+//!
+//! See `docs/decisions/0051-dead-mounts-stay-until-covered.md`.
 
 use crate::FuseOptions;
 use crate::mount::mountinfo::KIND;

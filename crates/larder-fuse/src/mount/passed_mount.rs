@@ -3,6 +3,8 @@
 //!
 //! Root also passes a socket to a standby process of its own. That process keeps the mount in place, unmounts
 //! at the server's request, and mounts again after the server's death ([`crate::standby()`]).
+//!
+//! See `docs/decisions/0053-root-mounts-an-unprivileged-server-serves.md`.
 
 use crate::FuseOptions;
 use crate::mount::mount_stack::{self, Attached};

@@ -1,5 +1,7 @@
 //! Stops a run before it deletes or replaces too much: a disk that is not mounted, or a program that has
 //! encrypted all files, must not reach the other side.
+//!
+//! See `docs/decisions/0435-folder-sync-deletes-on-both-sides.md`.
 
 use super::row::{ItemChange, ItemContent, Row, Rows, SideState};
 use super::{SyncAction, SyncPlan};

@@ -6,6 +6,8 @@
 //!
 //! The speed of the connection is measured between two chunks of one response. That time contains no round
 //! trip, so a long path does not count as a slow one.
+//!
+//! See `docs/decisions/0166-urgent-chunks-wait-for-one-other.md`.
 
 use super::chunk::Chunk;
 use super::class::Class;

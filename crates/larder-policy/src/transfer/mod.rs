@@ -15,6 +15,8 @@
 //!
 //! The fetches of a device have the same states: [`TransferState`]. The order of their chunks is decided by
 //! [`plan`](crate::plan).
+//!
+//! See `docs/decisions/0310-receivers-report-what-they-have-verified.md`.
 
 mod file_transfer;
 mod meter;

@@ -2,6 +2,8 @@
 //!
 //! Reads go straight to the index. Commits run one at a time, each in a [`Txn`], so that preconditions still
 //! hold when the batch is applied. Commits wait for the disk outside that lock and share one sync.
+//!
+//! See `docs/design/catalog.md`.
 
 mod adopt;
 mod counts;

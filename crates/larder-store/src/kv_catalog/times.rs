@@ -4,6 +4,8 @@
 //! XBD 4.12. So a device sends the times that its change gave to the nodes. The server accepts them if the
 //! node's ctime there was the one that the device knew. The history is ordered by the time of the commit,
 //! regardless of the times that a device sends.
+//!
+//! See `docs/decisions/0030-changes-keep-the-times-of-their-device.md`.
 
 use super::keys;
 use super::txn::{AcceptedTimes, Txn};

@@ -3,6 +3,8 @@
 //! Each write adds sorted tables to the tree, and merges turn them into fewer and larger ones. A write is
 //! durable when it returns. After a crash or a power cut, the index is as of one of its writes. Every block
 //! has a checksum, which is verified when it is read.
+//!
+//! See `docs/decisions/0349-the-index-is-an-lsm-tree.md`.
 
 use super::disk::free_bytes;
 use super::format::position::LogPosition;

@@ -11,6 +11,8 @@
 //!
 //! A write is appended to the log and then applied to a memtable. A checkpoint moves the memtable into the
 //! index.
+//!
+//! See `docs/design/store.md` and `docs/decisions/0100-the-log-is-the-source-of-truth.md`.
 
 mod admission;
 mod appender;

@@ -16,6 +16,8 @@
 //! - The keys of a deleted chunk go only if no lease protects it.
 //!
 //! The log has all of this in the same order, so a crash at any point leaves a valid state.
+//!
+//! See `docs/decisions/0174-chunks-belong-to-projects.md`.
 
 use crate::catalog::{PAGE, whole_pages};
 use crate::chunks::{ChunkStore, Leases};

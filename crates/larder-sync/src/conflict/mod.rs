@@ -7,6 +7,8 @@
 //!   counterpart at the server. `server_state` is the state that the server returned with the refusal.
 //! - `recover` puts nodes without a place into a recovery folder.
 //! - `settle` resolves a conflict of which both sides were kept, as the user decides.
+//!
+//! See `docs/design/sync.md`.
 
 mod copy_name;
 mod place;

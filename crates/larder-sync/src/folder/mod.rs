@@ -10,6 +10,8 @@
 //! - `journal` has the last common state, and `conflicts` what both sides had changed. `names` is for disks
 //!   that take two names for the same one.
 //! - `tree` lists published folders.
+//!
+//! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-repeats-a-comparison.md`.
 
 mod conflicts;
 mod content;

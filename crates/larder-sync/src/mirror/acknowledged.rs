@@ -3,6 +3,8 @@
 //! The cursor of the feed does not always show that: after a start of the server, changes can be sent before
 //! the feed is read again, and the cursor is then older than the backup. So the position behind the newest
 //! acknowledged changes is recorded, too, until the feed was read up to there.
+//!
+//! See `docs/decisions/0403-a-device-remembers-what-was-acknowledged.md`.
 
 use super::catalog::Mirror;
 use larder_core::{Cursor, ErrorKind, Result};

@@ -6,6 +6,8 @@
 //!
 //! When a mirror is opened, all entries count as claimed. If this device was restored from a backup, it has
 //! no record of what it has sent since then.
+//!
+//! See `docs/decisions/0409-entries-count-as-sent-after-a-start.md`.
 
 use super::catalog::Mirror;
 use larder_core::Result;

@@ -10,6 +10,8 @@
 //!   `acknowledged` notices that a restored server needs it.
 //!
 //! [`crate::Pusher`] decides when changes are sent, and [`crate::conflict`] what follows a refusal.
+//!
+//! See `docs/design/devices.md` and `docs/design/sync.md`.
 
 mod acknowledged;
 mod adoption;

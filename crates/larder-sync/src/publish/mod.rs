@@ -6,6 +6,8 @@
 //!   operations for that.
 //! - `known_folder` notices if another folder has taken the place of the local one.
 //! - `content` finds the chunks that others request, and `records` stores the published items.
+//!
+//! See `docs/design/published-folders.md` and `docs/decisions/0373-publishers-report-the-hashes-of-files.md`.
 
 mod content;
 mod known_folder;

@@ -5,6 +5,8 @@
 //! moment. Otherwise the first entries go ahead as long as they only add files: the outbox has the order of
 //! the last writes, so these refer to nothing that comes later. What is left may be too much, too. Then its
 //! new files come first, then changed ones, and removals last.
+//!
+//! See `docs/decisions/0420-changes-are-sent-as-they-were-at-one-moment.md`.
 
 use super::activity::{Cut, is_addition};
 use super::deferrals::Deferrals;

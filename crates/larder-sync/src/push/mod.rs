@@ -7,6 +7,8 @@
 //!   the upload of contents that are out of date, and `salvage` sends what is left of damaged ones.
 //! - `activity` decides when entries are sent, `deferrals` when those are retried that the server refused for
 //!   now. `arrivals` knows their age.
+//!
+//! See `docs/design/sync.md` and `docs/decisions/0111-devices-send-operations.md`.
 
 mod activity;
 mod arrivals;

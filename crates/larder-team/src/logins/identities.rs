@@ -3,6 +3,8 @@
 //! An identity replaces both the password and the second factor, because the provider authenticates the
 //! person. Users link their identities with the password. If the operator allows it, an equal e-mail address
 //! is enough.
+//!
+//! See `docs/decisions/0270-a-provider-can-stand-for-the-password.md`.
 
 use super::sessions::SessionStart;
 use crate::accounts::{about_home, new_account};

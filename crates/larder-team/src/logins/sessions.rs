@@ -4,6 +4,8 @@
 //! session ends when its user gets another password, when the linked identity or the passkey with which it
 //! began is removed, and 30 days after its last use. A brief one, whose cookie a program keeps on its disk,
 //! ends after 10 minutes: the removal of a device does not end it.
+//!
+//! See `docs/decisions/0201-sessions-of-browsers.md`.
 
 use crate::access::PRESENCE;
 use crate::callers::{Caller, Proof};

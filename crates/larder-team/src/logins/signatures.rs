@@ -3,6 +3,8 @@
 //!
 //! Strangers can request challenges, so none is stored: a challenge is the sealed time at which it was
 //! issued. A passkey remembers that of the last one that it has answered, and so answers none twice.
+//!
+//! See `docs/decisions/0511-passkeys-are-checked-by-passki.md`.
 
 use crate::Team;
 use crate::records::{Passkey, Precondition, RecordChanges, UnknownFields, Versioned};

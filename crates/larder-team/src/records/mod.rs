@@ -4,6 +4,8 @@
 //! rewrite. Optimistic locking: commits that share a limit expect and write the same guard record.
 //!
 //! Who may change a record, and what else changes with it, is decided by the callers.
+//!
+//! See `docs/decisions/0171-people-are-records-of-the-server.md`.
 
 mod account;
 mod audit;

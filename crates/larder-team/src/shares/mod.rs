@@ -4,6 +4,8 @@
 //!
 //! A link works only while its maker may share files of the project. Links of a member who leaves the project
 //! are removed, so that no later user with this name inherits them.
+//!
+//! See `docs/decisions/0192-a-share-link-opens-what-its-maker-may-share.md`.
 
 mod changed;
 mod listed;

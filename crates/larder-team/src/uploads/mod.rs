@@ -5,6 +5,8 @@
 //! its project. No commit covers both, so the order of the steps keeps them consistent. A change first makes
 //! sure that the receipt exists, and then reads the upload. A removal first cancels the upload, and then
 //! removes the receipt. So a commit that expects the receipt fails once the upload was removed.
+//!
+//! See `docs/decisions/0186-uploads-are-published-by-one-commit.md`.
 
 mod creation;
 mod file_hasher;

@@ -1,4 +1,6 @@
 //! Makes a certificate that no authority has signed, for a first try. Clients trust it by its fingerprint.
+//!
+//! See `docs/decisions/0455-servers-make-certificates-and-users-confirm-them.md`.
 
 use super::TlsFiles;
 use larder_core::{Error, Result};

@@ -6,6 +6,8 @@
 //! | file | content |
 //! |---|---|
 //! | `~/.config/larder/schedules.json` | what the user has allowed |
+//!
+//! See `docs/decisions/0302-devices-run-only-what-was-allowed-on-them.md`.
 
 use crate::config::data_directory::save_json;
 use crate::config::paths::{config_directory, home};

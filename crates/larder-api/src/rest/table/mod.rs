@@ -1,6 +1,8 @@
 //! The endpoints of the REST API. This table is the only place that lists them: requests, commands and the
 //! description of the API find them here. `history` has the part about earlier versions and
 //! deleted files, `log_ins` that about passkeys and links, and `sync` that about uploads and devices.
+//!
+//! See `docs/decisions/0181-one-table-lists-the-endpoints.md`.
 
 mod history;
 mod locks;

@@ -3,6 +3,8 @@
 //! The manifest of such a content does not prove that the project may read a chunk, because a chunk with that
 //! id may belong to another project. So the drive reads only chunks that its project possesses, and fetches
 //! all others from a device that holds them.
+//!
+//! See `docs/design/published-folders.md` and `docs/decisions/0320-contents-can-stay-on-a-device.md`.
 
 mod claims;
 mod states;

@@ -3,6 +3,8 @@
 //! A record says whose changes begin at its time, so a user who works alone costs nothing. A commit whose
 //! time is not the newest gets a record for this time only: another one may have overtaken it, the clock may
 //! have been set back, or a device may have sent when it made its changes.
+//!
+//! See `docs/decisions/0470-authors-are-found-by-time.md`.
 
 use super::EXPIRED_MAX;
 use crate::catalog::{Author, CatalogChange};

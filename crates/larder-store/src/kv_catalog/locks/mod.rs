@@ -2,6 +2,8 @@
 //!
 //! [`LockTable`](crate::locks::LockTable) changes with the records in the index, while no other commit is
 //! made.
+//!
+//! See `docs/decisions/0274-locks-are-checked-in-the-commit.md`.
 
 use super::txn::Txn;
 use super::{KvCatalog, keys};

@@ -5,6 +5,8 @@
 //! ancestors of the changed nodes a new stamp. New stamps are in memory, and are stored some thousand at a
 //! time. After a restart, the feed is read again from the stored position, and the same folders get later
 //! stamps.
+//!
+//! See `docs/decisions/0220-folders-get-stamps-when-they-are-read.md`.
 
 use super::{KvCatalog, keys};
 use crate::catalog::{Catalog, CatalogChange, Cursor};

@@ -2,6 +2,8 @@
 //!
 //! A sync covers what was appended before it begins. Later callers wait for the next one. One of them starts
 //! it as soon as the disk is free, and the others are not woken before it ends.
+//!
+//! See `docs/decisions/0401-what-small-requests-cost.md`.
 
 use crate::log::format::position::LogPosition;
 use larder_core::{Error, Result};

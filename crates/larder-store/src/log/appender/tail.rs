@@ -10,6 +10,8 @@
 //!
 //! While much is appended, the next blocks are allocated before records need them. That saves processor time,
 //! and nothing else depends on it. They are given back when the tail is cut off.
+//!
+//! See `docs/decisions/0338-small-commits-replace-zeros.md`.
 
 use crate::log::disk::DiskFile;
 use crate::log::format::position::LogPosition;

@@ -3,6 +3,8 @@
 //!
 //! A transaction applies completely or not at all: after a crash, the first incomplete one ends the file. The
 //! caller has made the described changes durable before. `record` has the format.
+//!
+//! See `docs/decisions/0291-the-common-state-is-an-append-only-file.md`.
 
 mod record;
 mod times;

@@ -4,6 +4,8 @@
 //! The data directory keeps the certificate and the credentials at the authority, so a restart orders none.
 //! Until the authority has signed a certificate, the server uses one that it makes itself. It never ends
 //! because of a failure here.
+//!
+//! See `docs/decisions/0271-a-server-gets-its-certificate-itself.md`.
 
 mod order;
 
