@@ -93,7 +93,11 @@ export async function large({ server, peers, newPage, print }) {
   const page = await newPage();
   await page.goto(`${server.url}/p/home`, { waitUntil: "networkidle" });
   const click = (role, name) => () => page.getByRole(role, { name, exact: true }).click();
-  const opened = await timeOf(page, click("link", "Many"), { text: nameAt(0) });
+  const open = () => timeOf(page, click("link", "Many"), { text: nameAt(0) });
+  // The first request after a start sorts the folder.
+  const firstOpened = await open();
+  await page.goto(`${server.url}/p/home`, { waitUntil: "networkidle" });
+  const opened = await open();
   const end = await timeOf(page, () => page.keyboard.press("End"), { text: nameAt(count - 1) });
   const sort = () => timeOf(page, click("button", "Size"), { text: nameAt(count / 2) });
   const firstSort = await sort();
@@ -111,7 +115,8 @@ export async function large({ server, peers, newPage, print }) {
     beside.push(`${name} ${time ? ms(time) : `nothing after ${ms(patience)}`}`);
     await page.context().close();
   }
-  print({ ...within("folder of 100,000: first rows", opened, 300), beside });
+  print({ ...within("folder of 100,000: first rows after a start", firstOpened, 1000), beside });
+  print(within("… first rows later", opened, 300));
   print(within("… `End`", end, 300));
   print(within("… the first sort by size", firstSort, 1000));
   print(within("… a later sort by size", laterSort, 300));
