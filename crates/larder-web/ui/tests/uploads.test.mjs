@@ -215,12 +215,12 @@ test("a session that ends during an upload opens no window of the browser", asyn
 });
 
 test("a folder that is dropped again after a crash sends only the rest", async () => {
-  const count = 200;
+  const count = process.env.LONG ? 2000 : 200;
   for (let at = 0; at < count; at++) await write(`Archive/${at % 40}/${at}.bin`, randomBytes(4000));
   const first = await open();
   await slowDown(first, 200_000);
   await drop(first, "Archive");
-  await first.waitForResponse(() => first.sent.length > count / 2);
+  await first.waitForResponse(() => first.sent.length > count / 3);
   const debug = await first.context().newCDPSession(first);
   debug.send("Page.crash").catch(() => {});
   await first.waitForEvent("crash");
