@@ -5,7 +5,6 @@ import { isDetailed, toggleDetails } from "../details/shown";
 import { number, size } from "../format";
 import { Icon } from "../parts/icon";
 import { openMenu } from "../parts/menu";
-import { me } from "../session/session";
 import { words } from "../words";
 import type { Commands } from "./commands";
 import { Crumbs, folderName } from "./crumbs";
@@ -44,7 +43,7 @@ interface HeadProps {
 
 export function FolderHead(props: HeadProps) {
   /** The latest change by another user. */
-  const latest = () => [...props.folder.fresh().values()].findLast(({ who }) => who && who !== me()?.user);
+  const latest = () => [...props.folder.fresh().values()].findLast(({ who }) => who);
   const bytes = createTotalSize(() => props.folder.address());
   const name = () => folderName(props.project, props.folder.address().path);
   createEffect(() => (document.title = `${name()} · Larder`));

@@ -5,6 +5,7 @@ import { call, ofProject, type Problem } from "../api/call";
 import { onEvents, type FileEvent } from "../api/events";
 import type { Entry, EntryPage } from "../api/types";
 import { isPointerBusy } from "../parts/pointer";
+import { me } from "../session/session";
 import { arranged, arrangedMax } from "./arranged";
 import { parentOf } from "./paths";
 
@@ -21,7 +22,7 @@ export interface FolderAddress {
   at?: string;
 }
 
-/** Who changed an entry a moment ago. */
+/** Who else changed an entry a moment ago. */
 export type Fresh = Map<string, { who: string | null; name: string }>;
 
 export type Folder = ReturnType<typeof createFolder>;
@@ -171,7 +172,9 @@ export function createFolder(address: Accessor<FolderAddress>) {
 
   function markFresh(events: FileEvent[]) {
     const marked = events.flatMap(({ entry, by }) =>
-      entry ? [[entry.id, { who: by?.user ?? null, name: entry.name }] as const] : [],
+      entry && by?.user !== me()?.user
+        ? [[entry.id, { who: by?.user ?? null, name: entry.name }] as const]
+        : [],
     );
     if (marked.length === 0) return;
     setFresh((known) => new Map([...known, ...marked]));

@@ -211,7 +211,7 @@ function now(folder: Folder, entry: Entry): string | undefined {
   const own = me()?.user;
   if (entry.locked_by && entry.locked_by !== own) return texts().editing(entry.locked_by);
   const change = folder.fresh().get(entry.id);
-  if (!change || change.who === own) return undefined;
+  if (!change) return undefined;
   return change.who ? texts().changed(change.who) : texts().changedNow;
 }
 

@@ -15,19 +15,21 @@ if (workers?.controller) {
 }
 
 /** True if the server has another version of the app, and no longer the parts of this one. */
-let isOutdated = false;
+let isOutdated = Promise.resolve(false);
 const ownScript = document.querySelector("script[src]")!.getAttribute("src")!;
 
 // An upgrade ends the connection for events.
-onEvents(async (events) => {
+onEvents((events) => {
   if (events) return;
-  const page = await fetch(to()).catch(() => undefined);
-  if (page?.ok) isOutdated = !(await page.text()).includes(ownScript);
+  const before = isOutdated;
+  isOutdated = fetch(to())
+    .then(async (page) => (page.ok ? !(await page.text()).includes(ownScript) : before))
+    .catch(() => before);
 });
 createRoot(() => createEffect(on(address, reloadIfOutdated)));
 addEventListener("vite:preloadError", reloadIfOutdated);
 
 /** Runs when the user goes to another page, so that nothing is lost that is being typed. */
-function reloadIfOutdated() {
-  if (isOutdated) location.reload();
+async function reloadIfOutdated() {
+  if (await isOutdated) location.reload();
 }

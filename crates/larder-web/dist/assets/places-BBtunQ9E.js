@@ -1,0 +1,1 @@
+import{Dt as e,Gt as t,Ht as n,Z as r,at as i,st as a}from"./index-zPgvuZAt.js";function o(t){return e(t.project)?.name??t.project}function s(e){let t=a(i(e.path)).split(`/`).filter(Boolean);return[o(e),...t].join(` › `)}function c(e){e.type===`folder`?n(t(o(e),e.path)):r(t(o(e),i(e.path)),e.name)}function l(e){n(t(o(e),i(e.path)))}export{s as n,l as r,c as t};
