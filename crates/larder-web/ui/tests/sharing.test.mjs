@@ -72,6 +72,20 @@ test("a link is made with one click, limited, and ended", async () => {
   [page, guest].forEach(assertNoFaults);
 });
 
+test("the button above a list shares what is selected, and else the folder", async () => {
+  await server.put("menu.txt");
+  const page = await openHome(anna);
+  const share = page.getByRole("button", { name: "Share", exact: true });
+  await share.click();
+  await page.getByRole("dialog", { name: "Share “home”" }).getByRole("button", { name: "Close" }).click();
+  await page.getByRole("checkbox", { name: "Select menu.txt" }).click();
+  await share.click();
+  await page.getByRole("dialog", { name: "Share “menu.txt”" }).getByRole("button", { name: "Close" }).click();
+  await page.getByRole("checkbox", { name: "Select Site photos" }).click();
+  await page.getByRole("button", { name: "Share", exact: true, disabled: true }).waitFor();
+  assertNoFaults(page);
+});
+
 test("someone without an account joins a new project by a link", async () => {
   const page = await openHome(anna);
   await page.getByRole("button", { name: "New project" }).click();

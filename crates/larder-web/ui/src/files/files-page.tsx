@@ -95,6 +95,7 @@ export function FilesPage() {
         project={name()}
         folder={folder}
         commands={commands}
+        selection={selection}
         isWall={isWall()}
         onView={toggleView}
       />

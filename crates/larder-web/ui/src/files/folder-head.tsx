@@ -11,6 +11,7 @@ import type { Commands } from "./commands";
 import { Crumbs, folderName } from "./crumbs";
 import type { Folder } from "./folder";
 import { visible } from "./paths";
+import type { Selection } from "./selection";
 import { createTotalSize } from "./total-size";
 
 const texts = words({
@@ -38,6 +39,7 @@ interface HeadProps {
   project: string;
   folder: Folder;
   commands: Commands;
+  selection: Selection;
   isWall: boolean;
   onView: () => void;
 }
@@ -83,7 +85,13 @@ export function FolderHead(props: HeadProps) {
           <Icon name="details" />
         </button>
         <Show when={props.commands.canWrite()}>
-          <button class="btn" aria-label={texts().share} onClick={() => props.commands.share()}>
+          <button
+            class="btn"
+            aria-label={texts().share}
+            // A link is for one thing, and the whole folder would be more than was meant.
+            disabled={props.selection.picked().size > 1}
+            onClick={() => props.commands.share(props.selection.entries()[0])}
+          >
             <Icon name="people" />
             <span class="desk">{texts().share}</span>
           </button>
