@@ -102,6 +102,22 @@ test("a tap beside a name opens it, or adds it to a selection", async () => {
   assertNoFaults(page);
 });
 
+test("rows stay where they are while several are selected", async () => {
+  const page = await openFolder("Boxes", ["a.txt", "b.txt", "c.txt"]);
+  const box = (name) => page.getByRole("checkbox", { name: `Select ${name}` });
+  await box("a.txt").click();
+  const last = await box("c.txt").boundingBox();
+  await box("b.txt").click();
+  await page.getByRole("toolbar", { name: "2 selected" }).waitFor();
+  assert.deepEqual(await box("c.txt").boundingBox(), last);
+  await page.mouse.click(last.x - 4, last.y - 4);
+  await page.getByRole("toolbar", { name: "3 selected" }).waitFor();
+  await assertAccessible(page);
+  await box("a.txt").dblclick();
+  assert.equal(await page.evaluate(() => location.search), "", "no file is open");
+  assertNoFaults(page);
+});
+
 test("a viewer has no commands that the server would refuse", async () => {
   const ben = await server.addUser("ben", "viewer");
   await server.put("read.txt");

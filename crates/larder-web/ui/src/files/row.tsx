@@ -95,7 +95,7 @@ function EntryRow(props: RowProps & { entry: Entry }) {
       aria-selected={isPicked()}
       draggable={props.renaming !== props.entry.id}
       onClick={onClick}
-      onDblClick={() => props.onOpen(props.entry)}
+      onDblClick={(event) => !(event.target as Element).closest("button, input") && props.onOpen(props.entry)}
       onContextMenu={(event) => {
         if (!isPicked()) props.selection.only(props.index);
         props.onMenu(event, props.entry);

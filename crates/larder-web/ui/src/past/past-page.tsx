@@ -99,8 +99,8 @@ export default function PastPage() {
           <span class="tag past">{texts().past}</span>
         </p>
       </header>
-      <TimeLine at={folder.address().at} known={loaded(known)} onGo={show} />
       <PickedBar selection={selection} commands={commands} />
+      <TimeLine at={folder.address().at} known={loaded(known)} onGo={show} />
       <Switch>
         <Match when={folder.problem()}>
           {(problem) => <Failed problem={problem()} onRetry={folder.reload} />}
