@@ -118,6 +118,23 @@ test("rows stay where they are while several are selected", async () => {
   assertNoFaults(page);
 });
 
+test("on a phone, menus have the commands of a folder, and the versions of a file", async () => {
+  const name = "The second floor and the attic above the garage";
+  const page = await openFolder(name, ["a.txt", "b.txt"], { size: "phone" });
+  await page.getByRole("button", { name: "More for b.txt" }).tap();
+  await page.getByRole("menuitem", { name: "Details and versions" }).tap();
+  const details = page.getByRole("complementary", { name: "Details" });
+  await details.getByRole("heading", { name: "b.txt" }).waitFor();
+  await details.getByRole("heading", { name: "Versions" }).waitFor();
+  await details.getByRole("button", { name: "Close" }).tap();
+
+  assert.ok(await page.locator(".main").evaluate((main) => main.scrollWidth <= main.clientWidth));
+  await page.getByRole("button", { name: "Commands for this folder" }).tap();
+  await page.getByRole("menuitem", { name: "Share" }).tap();
+  await page.getByRole("dialog", { name: `Share “${name}”` }).waitFor();
+  assertNoFaults(page);
+});
+
 test("a viewer has no commands that the server would refuse", async () => {
   const ben = await server.addUser("ben", "viewer");
   await server.put("read.txt");
@@ -127,7 +144,7 @@ test("a viewer has no commands that the server would refuse", async () => {
   const commands = await page.getByRole("menuitem").allInnerTexts();
   assert.deepEqual(
     commands.map((command) => command.split("\n")[0]),
-    ["Open", "Download"],
+    ["Open", "Download", "Details and versions"],
   );
   assert.equal(await page.getByRole("button", { name: "Add" }).count(), 0);
 });

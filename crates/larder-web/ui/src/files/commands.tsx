@@ -21,6 +21,7 @@ const texts = words({
   en: {
     open: "Open",
     download: "Download",
+    details: "Details and versions",
     rename: "Rename",
     move: "Move to …",
     copy: "Copy to …",
@@ -38,6 +39,7 @@ const texts = words({
   de: {
     open: "Öffnen",
     download: "Herunterladen",
+    details: "Details und Versionen",
     rename: "Umbenennen",
     move: "Verschieben nach …",
     copy: "Kopieren nach …",
@@ -63,6 +65,8 @@ interface Page {
   canWrite: () => boolean;
   open: (entry: Entry) => void;
   rename: (entry: Entry) => void;
+  /** Shows the details of the active entry, if the page has room for them. */
+  showDetails?: () => void;
 }
 
 export type Commands = ReturnType<typeof createCommands>;
@@ -147,6 +151,8 @@ export function createCommands(page: Page) {
       { name: texts().open, icon: "right", key: "↵", run: () => page.open(entry) },
       { name: texts().download, icon: "download", run: () => run.download(entry) },
     ];
+    if (isOne && page.showDetails && entry.type === "file")
+      reads.push({ name: texts().details, icon: "details", key: "I", run: page.showDetails });
     const possible = page.canWrite() ? [...reads, ...changes] : reads;
     return isOne ? possible : possible.filter(({ name }) => name !== texts().open && name !== texts().rename);
   }

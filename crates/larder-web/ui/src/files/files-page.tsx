@@ -3,7 +3,7 @@
 import { Match, Show, Switch, createEffect, createMemo, createSignal, lazy, onCleanup } from "solid-js";
 import { address, go, goWith, toFolder } from "../address";
 import type { Entry } from "../api/types";
-import { isDetailed } from "../details/shown";
+import { isDetailed, toggleDetails } from "../details/shown";
 import { projectCalled } from "../frame/projects";
 import { offerAdditions } from "../frame/tabs";
 import { Bones, Empty, Failed } from "../parts/states";
@@ -74,6 +74,7 @@ export function FilesPage() {
     canWrite,
     open,
     rename: (entry) => setRenaming(entry.id),
+    showDetails: () => isDetailed() || toggleDetails(),
   });
   offerAdditions(() => (commands.canWrite() ? commands.additions() : []));
   const keys = createKeys({ folder, selection, commands, open, view: () => view, toggleView });

@@ -4,7 +4,7 @@ import { Show, createEffect } from "solid-js";
 import { isDetailed, toggleDetails } from "../details/shown";
 import { number, size } from "../format";
 import { Icon } from "../parts/icon";
-import { openMenu } from "../parts/menu";
+import { openMenu, type Command } from "../parts/menu";
 import { me } from "../session/session";
 import { words } from "../words";
 import type { Commands } from "./commands";
@@ -18,6 +18,8 @@ const texts = words({
   en: {
     add: "Add",
     wall: "Wall of pictures",
+    list: "List",
+    more: "Commands for this folder",
     details: "Details",
     share: "Share",
     back: "Look back",
@@ -27,6 +29,8 @@ const texts = words({
   de: {
     add: "Hinzufügen",
     wall: "Bilderwand",
+    list: "Liste",
+    more: "Befehle für diesen Ordner",
     details: "Details",
     share: "Teilen",
     back: "Zurückblicken",
@@ -67,7 +71,7 @@ export function FolderHead(props: HeadProps) {
           <Icon name="back" />
         </button>
         <button
-          class="btn icon"
+          class="btn icon desk"
           aria-label={texts().wall}
           aria-pressed={props.isWall}
           title={`${texts().wall} (V)`}
@@ -76,7 +80,7 @@ export function FolderHead(props: HeadProps) {
           <Icon name="wall" />
         </button>
         <button
-          class="btn icon"
+          class="btn icon desk"
           aria-label={texts().details}
           aria-pressed={isDetailed()}
           title={`${texts().details} (I)`}
@@ -84,16 +88,22 @@ export function FolderHead(props: HeadProps) {
         >
           <Icon name="details" />
         </button>
+        <button
+          class="btn icon phone"
+          aria-label={texts().more}
+          onClick={(event) => openMenu(event, name(), commandsOfPhone(props))}
+        >
+          <Icon name="more" />
+        </button>
         <Show when={props.commands.canWrite()}>
           <button
-            class="btn"
-            aria-label={texts().share}
+            class="btn desk"
             // A link is for one thing, and the whole folder would be more than was meant.
             disabled={props.selection.picked().size > 1}
             onClick={() => props.commands.share(props.selection.entries()[0])}
           >
             <Icon name="people" />
-            <span class="desk">{texts().share}</span>
+            {texts().share}
           </button>
           <button
             class="btn cta desk"
@@ -118,4 +128,14 @@ export function FolderHead(props: HeadProps) {
       </p>
     </header>
   );
+}
+
+/** Returns the commands for which a phone has no room beside the name. */
+function commandsOfPhone({ commands, isWall, onView }: HeadProps): Command[] {
+  const share: Command = { name: texts().share, icon: "people", run: () => commands.share() };
+  return [
+    ...(commands.canWrite() ? [share] : []),
+    { name: isWall ? texts().list : texts().wall, icon: isWall ? "menu" : "wall", run: onView },
+    { name: texts().back, icon: "back", run: commands.lookBack },
+  ];
 }
