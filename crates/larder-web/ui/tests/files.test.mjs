@@ -135,6 +135,23 @@ test("on a phone, menus have the commands of a folder, and the versions of a fil
   assertNoFaults(page);
 });
 
+test("a tap beside a menu or the side bar only closes it", async () => {
+  const page = await openFolder("Sheets", ["a.txt"], { size: "phone" });
+  await row(page, "a.txt").waitFor();
+  const { y } = await row(page, "a.txt").boundingBox();
+  for (const [button, opened] of [
+    ["More for a.txt", page.getByRole("menu")],
+    ["Menu", page.getByRole("link", { name: "Starred" })],
+  ]) {
+    await page.getByRole("button", { name: button, exact: true }).tap();
+    await opened.waitFor();
+    await page.touchscreen.tap(325, y + 30);
+    await opened.waitFor({ state: "hidden" });
+    assert.equal(await page.evaluate(() => location.search), "", "no file is open");
+  }
+  assertNoFaults(page);
+});
+
 test("a viewer has no commands that the server would refuse", async () => {
   const ben = await server.addUser("ben", "viewer");
   await server.put("read.txt");

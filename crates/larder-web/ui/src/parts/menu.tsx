@@ -2,6 +2,7 @@
 // Keys: W3C ARIA Authoring Practices, menu pattern.
 
 import { For, Show, createSignal, onMount, type JSX } from "solid-js";
+import { visible } from "../files/paths";
 import { Icon, type IconName } from "./icon";
 
 export interface Command {
@@ -94,6 +95,8 @@ function Menu(props: OpenMenu): JSX.Element {
       role="menu"
       popover="auto"
       aria-label={props.label}
+      data-title={visible(props.label)}
+      onClick={(event) => event.target === list && close()}
       onKeyDown={onKeyDown}
       onToggle={(event) => event.newState === "closed" && menu()?.commands === props.commands && close()}
     >
