@@ -92,13 +92,23 @@ test("a folder says its size, and a long copy how far it is", async () => {
   assertNoFaults(page);
 });
 
-test("a tap beside a name opens it, or adds it to a selection", async () => {
+test("a tap opens a file, or adds it to what a long press has selected", async () => {
   const page = await openFolder("Pocket", ["a.txt", "b.txt"], { size: "phone" });
   const beside = { position: { x: 250, y: 30 } };
   await row(page, "a.txt").tap(beside);
   await page.getByRole("dialog", { name: "a.txt" }).getByRole("button", { name: "Close" }).tap();
-  await row(page, "b.txt").tap(beside);
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  assert.equal(await page.getByRole("row", { selected: true }).count(), 0);
+
+  const { y } = await row(page, "a.txt").boundingBox();
+  const debug = await page.context().newCDPSession(page);
+  await debug.send("Input.dispatchTouchEvent", { type: "touchStart", touchPoints: [{ x: 250, y: y + 30 }] });
+  await page.getByRole("toolbar", { name: "1 selected" }).waitFor();
+  await debug.send("Input.dispatchTouchEvent", { type: "touchEnd", touchPoints: [] });
+  await page.getByRole("link", { name: "b.txt" }).tap();
   await page.getByRole("toolbar", { name: "2 selected" }).waitFor();
+  await row(page, "a.txt").tap(beside);
+  await page.getByRole("toolbar", { name: "1 selected" }).waitFor();
   assertNoFaults(page);
 });
 

@@ -80,7 +80,8 @@ export function FilesPage() {
   const keys = createKeys({ folder, selection, commands, open, view: () => view, toggleView });
 
   function pick(place: number) {
-    selection.only(place);
+    // With a selection, the next tap would add to it instead of opening a file.
+    selection.only(place, !matchMedia("(pointer: coarse)").matches);
     view?.show(place);
   }
 

@@ -30,8 +30,13 @@ const texts = words({
 export function PickedBar(props: { selection: Selection; commands: Commands }) {
   const count = () => props.selection.picked().size;
   return (
-    <Show when={count() > 1}>
-      <div class="picked-bar" role="toolbar" aria-label={texts().selected(count())}>
+    <Show when={count() > 0}>
+      <div
+        class="picked-bar"
+        classList={{ phone: count() === 1 }}
+        role="toolbar"
+        aria-label={texts().selected(count())}
+      >
         <span class="strong grow">{texts().selected(count())}</span>
         <button class="btn icon" aria-label={texts().download} onClick={() => props.commands.download()}>
           <Icon name="download" />

@@ -10,6 +10,7 @@ import { words } from "../words";
 import { Marks } from "../sharing/marks";
 import type { Drag } from "./drag";
 import type { Folder } from "./folder";
+import { onLongPress } from "./long-press";
 import { pictured, projectOf, stemLength, visible } from "./paths";
 import type { Selection } from "./selection";
 import { Thumbnail } from "./thumbnail";
@@ -95,6 +96,7 @@ function EntryRow(props: RowProps & { entry: Entry }) {
       aria-selected={isPicked()}
       draggable={props.renaming !== props.entry.id}
       onClick={onClick}
+      onPointerDown={(event) => onLongPress(event, () => isPicked() || props.selection.toggle(props.index))}
       onDblClick={(event) => !(event.target as Element).closest("button, input") && props.onOpen(props.entry)}
       onContextMenu={(event) => {
         if (!isPicked()) props.selection.only(props.index);
@@ -176,7 +178,9 @@ function Name(props: RowProps & { entry: Entry }) {
     const selects = event.ctrlKey || event.metaKey || event.shiftKey;
     if (selects) return;
     event.preventDefault();
-    props.onOpen(props.entry);
+    const isTap = (event as PointerEvent).pointerType === "touch";
+    if (isTap && props.selection.picked().size > 0) props.selection.toggle(props.index);
+    else props.onOpen(props.entry);
   }
 
   return (

@@ -5,6 +5,7 @@ import { For, Show, createEffect, createMemo, createSignal, on, onCleanup, onMou
 import type { Entry } from "../api/types";
 import type { Folder } from "../files/folder";
 import { kindOf } from "../files/kinds";
+import { onLongPress } from "../files/long-press";
 import { visible } from "../files/paths";
 import { Thumbnail } from "../files/thumbnail";
 import type { Selection } from "../files/selection";
@@ -144,8 +145,9 @@ function Tile(props: WallProps & { entry: Entry; box: Box | undefined; height: n
 
   function onClick(event: MouseEvent) {
     const isCheck = (event.target as Element).closest(".check") !== null;
+    const isAdded = (event as PointerEvent).pointerType === "touch" && props.selection.picked().size > 0;
     if (event.shiftKey) void props.selection.extend(box().index);
-    else if (isCheck || event.ctrlKey || event.metaKey) props.selection.toggle(box().index);
+    else if (isCheck || isAdded || event.ctrlKey || event.metaKey) props.selection.toggle(box().index);
     else props.onOpen(props.entry);
   }
 
@@ -164,6 +166,7 @@ function Tile(props: WallProps & { entry: Entry; box: Box | undefined; height: n
         height: `${props.height}px`,
       }}
       onClick={onClick}
+      onPointerDown={(event) => onLongPress(event, () => isPicked() || props.selection.toggle(box().index))}
       onContextMenu={(event) => {
         if (!isPicked()) props.selection.only(box().index);
         props.onMenu(event, props.entry);
