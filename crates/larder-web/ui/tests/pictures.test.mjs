@@ -90,6 +90,22 @@ test("an address opens a text, and an earlier version of it comes back", async (
   assertNoFaults(page);
 });
 
+test("the open file gets a star and a link", async () => {
+  const page = await openTrip("?open=0.png");
+  const viewer = page.getByRole("dialog", { name: "0.png", exact: true });
+  await viewer.getByRole("button", { name: "Star", pressed: false }).click();
+  await viewer.getByRole("button", { name: "Star", pressed: true }).waitFor();
+  await viewer.getByRole("button", { name: "Share" }).click();
+  const sharing = page.getByRole("dialog", { name: "Share “0.png”" });
+  await sharing.getByRole("switch").click();
+  await sharing.getByRole("button", { name: "Copy link" }).waitFor();
+  await sharing.getByRole("button", { name: "Close" }).click();
+  await page.locator("dialog").waitFor({ state: "detached" });
+  await page.keyboard.press("Escape");
+  await page.getByRole("row", { name: "0.png" }).getByRole("img", { name: "Starred" }).waitFor();
+  assertNoFaults(page);
+});
+
 test("the wall and the viewer fit a phone", async () => {
   const page = await openTrip("?view=wall", { size: "phone" });
   // The rows take the shape of the pictures once these are there.

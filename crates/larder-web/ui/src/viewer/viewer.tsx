@@ -12,6 +12,7 @@ import { Thumbnail } from "../files/thumbnail";
 import { moment, number } from "../format";
 import { Icon } from "../parts/icon";
 import { attempt } from "../parts/messages";
+import { isStarred } from "../starred/stars";
 import { words } from "../words";
 import { FileContent, isText } from "./content";
 import { createNeighbours } from "./neighbours";
@@ -25,6 +26,8 @@ const texts = words({
     previous: "Previous",
     next: "Next",
     download: "Download",
+    star: "Star",
+    share: "Share",
     remove: "Delete",
     details: "Details",
     others: "Other files",
@@ -35,6 +38,8 @@ const texts = words({
     previous: "Zurück",
     next: "Weiter",
     download: "Herunterladen",
+    star: "Stern",
+    share: "Teilen",
     remove: "Löschen",
     details: "Details",
     others: "Andere Dateien",
@@ -120,15 +125,7 @@ export function Viewer(props: ViewerProps) {
             </Show>
           </p>
           <Show when={near.file()}>
-            {(file) => (
-              <>
-                <StageButton name="download" onClick={() => (pick(), props.commands.download(file()))} />
-                <Show when={props.commands.canWrite()}>
-                  <StageButton name="remove" onClick={remove} />
-                </Show>
-                <StageButton name="details" isOn={isDetailed()} onClick={toggleDetails} />
-              </>
-            )}
+            {(file) => <FileButtons {...props} file={file()} onPick={pick} onRemove={remove} />}
           </Show>
         </header>
         <div class="show">
@@ -164,13 +161,37 @@ export function Viewer(props: ViewerProps) {
   );
 }
 
-const icons = { download: "download", remove: "trash", details: "details" } as const;
+function FileButtons(props: ViewerProps & { file: Entry; onPick: () => void; onRemove: () => void }) {
+  const hasStar = () => isStarred(props.folder.address().project, props.file);
+  return (
+    <>
+      <Show when={props.commands.canWrite()}>
+        <StageButton name="star" isOn={hasStar()} onClick={() => props.commands.star(props.file)} />
+        <StageButton name="share" onClick={() => props.commands.share(props.file)} />
+      </Show>
+      <StageButton name="download" onClick={() => (props.onPick(), props.commands.download(props.file))} />
+      <Show when={props.commands.canWrite()}>
+        <StageButton name="remove" onClick={props.onRemove} />
+      </Show>
+      <StageButton name="details" isOn={isDetailed()} onClick={toggleDetails} />
+    </>
+  );
+}
+
+const icons = {
+  star: "star",
+  share: "link",
+  download: "download",
+  remove: "trash",
+  details: "details",
+} as const;
 
 function StageButton(props: { name: keyof typeof icons; isOn?: boolean; onClick: () => void }) {
   return (
     <button
-      class="btn icon"
+      class={`btn icon ${props.name}-button`}
       aria-label={texts()[props.name]}
+      title={texts()[props.name]}
       aria-pressed={props.isOn}
       onClick={() => props.onClick()}
     >
