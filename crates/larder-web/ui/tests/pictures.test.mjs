@@ -106,6 +106,16 @@ test("the open file gets a star and a link", async () => {
   assertNoFaults(page);
 });
 
+test("the film strip shows the middle of upright pictures, and the arrows its ends", async () => {
+  const page = await openTrip("?open=0.png");
+  await page.getByRole("button", { name: "Previous", disabled: true }).waitFor();
+  await page.getByRole("button", { name: "Next", disabled: false }).waitFor();
+  const upright = page.getByRole("dialog").getByRole("button", { name: "1.png" });
+  await widthOf(upright.locator("img"));
+  assert.deepEqual(await upright.locator("img").boundingBox(), await upright.boundingBox());
+  assertNoFaults(page);
+});
+
 test("the wall and the viewer fit a phone", async () => {
   const page = await openTrip("?view=wall", { size: "phone" });
   // The rows take the shape of the pictures once these are there.

@@ -65,6 +65,7 @@ export function Viewer(props: ViewerProps) {
   // The focus may have been in the last file.
   createEffect(on(near.file, () => document.activeElement === document.body && stage.focus()));
 
+  const isEnd = (end: 0 | -1) => near.strip().at(end)?.name === props.name;
   const step = (direction: 1 | -1) =>
     attempt(async () => {
       const next = await near.next(direction);
@@ -129,7 +130,12 @@ export function Viewer(props: ViewerProps) {
           </Show>
         </header>
         <div class="show">
-          <button class="btn icon desk" aria-label={texts().previous} onClick={() => step(-1)}>
+          <button
+            class="btn icon desk"
+            aria-label={texts().previous}
+            aria-disabled={isEnd(0)}
+            onClick={() => step(-1)}
+          >
             <Icon name="left" />
           </button>
           <Show when={near.file()}>
@@ -146,7 +152,12 @@ export function Viewer(props: ViewerProps) {
               </Show>
             )}
           </Show>
-          <button class="btn icon desk" aria-label={texts().next} onClick={() => step(1)}>
+          <button
+            class="btn icon desk"
+            aria-label={texts().next}
+            aria-disabled={isEnd(-1)}
+            onClick={() => step(1)}
+          >
             <Icon name="right" />
           </button>
         </div>
