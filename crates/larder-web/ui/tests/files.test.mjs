@@ -162,6 +162,27 @@ test("a tap beside a menu or the side bar only closes it", async () => {
   assertNoFaults(page);
 });
 
+test("a folder is moved into a new one, and never into itself", async () => {
+  await server.change(
+    ["Box", "Shelf"].map((name) => ({ op: "mkdir", path: `Attic/${name}`, parents: true })),
+  );
+  const page = await browser.open(`${server.url}/p/home/Attic`);
+  await logIn(page, anna);
+  await page.getByRole("button", { name: "More for Box" }).click();
+  await page.getByRole("menuitem", { name: "Move to" }).click();
+  const picker = page.getByRole("dialog", { name: "Move “Box” to" });
+  await picker.getByRole("button", { name: "Shelf" }).waitFor();
+  assert.deepEqual(await picker.getByRole("listitem").allInnerTexts(), ["Shelf"]);
+  assert.ok(await picker.getByRole("button", { name: "Move here" }).isDisabled(), "it is here already");
+  await picker.getByRole("button", { name: "New folder" }).click();
+  await page.getByRole("dialog", { name: "New folder" }).getByLabel("Name").fill("Cellar");
+  await page.keyboard.press("Enter");
+  await picker.getByRole("button", { name: "Move here" }).click();
+  await page.getByText("Moved to “Cellar”").waitFor();
+  await server.send("GET", "/api/projects/home/files/Attic/Cellar/Box?meta");
+  assertNoFaults(page);
+});
+
 test("a viewer has no commands that the server would refuse", async () => {
   const ben = await server.addUser("ben", "viewer");
   await server.put("read.txt");

@@ -55,9 +55,11 @@ interface Result {
   problem: { kind: string; what: string } | null;
 }
 
-export async function makeFolder(project: string, folder: string, name: string) {
+/** Makes a folder, and returns its path. */
+export async function makeFolder(project: string, folder: string, name: string): Promise<string> {
   const [made] = await change(project, [{ op: "mkdir", path: inFolder(folder, name) }]);
   report(texts().made(name), () => change(project, [{ op: "delete", path: made!.path! }]).then(() => {}));
+  return made!.path!;
 }
 
 export async function rename(project: string, entry: Entry, name: string) {

@@ -3,6 +3,7 @@
 import type { Entry } from "../api/types";
 import { base } from "../address";
 import { call, contentAddress, ofProject } from "../api/call";
+import { number } from "../format";
 import { projectCalled } from "../frame/projects";
 import { openDialog } from "../parts/dialog";
 import type { Command } from "../parts/menu";
@@ -33,6 +34,9 @@ const texts = words({
     newText: "New text file",
     addFiles: "Add files",
     addFolder: "Add a whole folder",
+    moving: (what: string) => `Move ${what} to …`,
+    copying: (what: string) => `Copy ${what} to …`,
+    what: (n: number, name: string) => (n === 1 ? `“${name}”` : `${number(n)} items`),
     moveHere: "Move here",
     copyHere: "Copy here",
   },
@@ -51,6 +55,9 @@ const texts = words({
     newText: "Neue Textdatei",
     addFiles: "Dateien hinzufügen",
     addFolder: "Ganzen Ordner hinzufügen",
+    moving: (what) => `${what} verschieben nach …`,
+    copying: (what) => `${what} kopieren nach …`,
+    what: (n, name) => (n === 1 ? `„${name}“` : `${number(n)} Elemente`),
     moveHere: "Hierher verschieben",
     copyHere: "Hierher kopieren",
   },
@@ -91,13 +98,14 @@ export function createCommands(page: Page) {
       const entries = chosen(entry);
       if (entries.length === 0) return;
       const [title, button] =
-        op === "copy" ? [texts().copy, texts().copyHere] : [texts().move, texts().moveHere];
-      const start = { project: projectOf(entries[0]!, project()), path: parentOf(entries[0]!.path) };
+        op === "copy" ? [texts().copying, texts().copyHere] : [texts().moving, texts().moveHere];
+      const places = entries.map((one) => ({ project: projectOf(one, project()), path: one.path }));
       openDialog((close) => (
         <FolderPicker
-          title={title}
+          title={title(texts().what(entries.length, entries[0]!.name))}
           button={button}
-          start={start}
+          start={{ ...places[0]!, path: parentOf(places[0]!.path) }}
+          moved={op === "rename" ? places : undefined}
           onClose={close}
           onChoose={(target) => {
             selection.none();

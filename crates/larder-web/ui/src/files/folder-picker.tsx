@@ -7,34 +7,54 @@ import { Icon } from "../parts/icon";
 import { words } from "../words";
 import type { Target } from "./changes";
 import { foldersIn } from "./folders";
+import { NewFolder } from "./new-folder";
 import { nameOf, parentOf, visible } from "./paths";
 
 const rememberedMax = 3;
 
 const texts = words({
-  en: { recent: "Last used", up: "Up", projects: "All projects", none: "No folders in here" },
+  en: {
+    recent: "Last used",
+    up: "Up",
+    projects: "All projects",
+    none: "No folders in here",
+    add: "New folder",
+  },
   de: {
     recent: "Zuletzt benutzt",
     up: "Nach oben",
     projects: "Alle Projekte",
     none: "Hier sind keine Ordner",
+    add: "Neuer Ordner",
   },
 });
+
+type Place = Omit<Target, "name">;
 
 interface PickerProps {
   title: string;
   button: string;
-  start: { project: string; path: string };
+  start: Place;
+  /** What is to be moved. It cannot go into itself, or to where it is. */
+  moved?: Place[];
   onChoose: (target: Target) => void;
   onClose: () => void;
 }
 
 export function FolderPicker(props: PickerProps) {
   /** `undefined` shows the projects. */
-  const [at, setAt] = createSignal<{ project: string; path: string } | undefined>(props.start);
+  const [at, setAt] = createSignal<Place | undefined>(props.start);
   const [folders] = createResource(at, ({ project, path }) => foldersIn(project, path));
-  const name = (place: { project: string; path: string }) =>
+  const name = (place: Place) =>
     visible(nameOf(place.path)) || projectCalled(place.project)?.name || place.project;
+
+  const [isAdding, setAdding] = createSignal(false);
+  const isInMoved = ({ project, path }: Place) =>
+    props.moved?.some((one) => one.project === project && `${path}/`.startsWith(`${one.path}/`));
+  const isOrigin = ({ project, path }: Place) =>
+    props.moved?.every((one) => one.project === project && parentOf(one.path) === path);
+  const lastUsed = () => remembered().filter((target) => !isInMoved(target) && !isOrigin(target));
+  const others = () => folders()?.filter(({ path }) => !isInMoved({ ...at()!, path }));
 
   function up() {
     const here = at()!;
@@ -49,9 +69,9 @@ export function FolderPicker(props: PickerProps) {
 
   return (
     <Dialog title={props.title} onClose={props.onClose}>
-      <Show when={remembered().length > 0}>
+      <Show when={lastUsed().length > 0}>
         <div class="row wrap" role="group" aria-label={texts().recent}>
-          <For each={remembered()}>
+          <For each={lastUsed()}>
             {(target) => (
               <button class="btn" onClick={() => choose(target)}>
                 <Icon name="folder" class="kind-folder" />
@@ -81,17 +101,31 @@ export function FolderPicker(props: PickerProps) {
           }
         >
           {(place) => (
-            <For each={folders()} fallback={<li class="dim">{folders.loading ? "" : texts().none}</li>}>
+            <For each={others()} fallback={<li class="dim">{folders.loading ? "" : texts().none}</li>}>
               {({ path, name }) => <Choice name={name} onOpen={() => setAt({ ...place(), path })} />}
             </For>
           )}
         </Show>
       </ul>
       <div class="row end">
-        <button class="btn cta" disabled={!at()} onClick={() => choose({ ...at()!, name: name(at()!) })}>
+        <button class="btn" disabled={!at()} onClick={() => setAdding(true)}>
+          {texts().add}
+        </button>
+        <button
+          class="btn cta"
+          disabled={!at() || isOrigin(at()!)}
+          onClick={() => choose({ ...at()!, name: name(at()!) })}
+        >
           {props.button}
         </button>
       </div>
+      <Show when={isAdding()}>
+        <NewFolder
+          folder={at()!}
+          onMade={(path) => setAt({ ...at()!, path })}
+          onClose={() => setAdding(false)}
+        />
+      </Show>
     </Dialog>
   );
 }

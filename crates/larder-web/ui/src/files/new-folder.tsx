@@ -3,22 +3,29 @@ import { Dialog } from "../parts/dialog";
 import { Field } from "../parts/field";
 import { words } from "../words";
 import { makeFolder } from "./changes";
-import type { FolderAddress } from "./folder";
 
 const texts = words({
   en: { title: "New folder", name: "Name", make: "Make folder" },
   de: { title: "Neuer Ordner", name: "Name", make: "Ordner anlegen" },
 });
 
+interface NewFolderProps {
+  folder: { project: string; path: string };
+  /** Learns the path of the new folder. */
+  onMade?: (path: string) => void;
+  onClose: () => void;
+}
+
 /** Asks for the name of a new folder, and says in place what is wrong with it. */
-export function NewFolder(props: { folder: FolderAddress; onClose: () => void }) {
+export function NewFolder(props: NewFolderProps) {
   const [why, setWhy] = createSignal("");
 
   async function send(event: SubmitEvent) {
     event.preventDefault();
     const name = String(new FormData(event.target as HTMLFormElement).get("name")).trim();
     try {
-      await makeFolder(props.folder.project, props.folder.path, name);
+      const path = await makeFolder(props.folder.project, props.folder.path, name);
+      props.onMade?.(path);
       props.onClose();
     } catch (error) {
       setWhy((error as Error).message);
