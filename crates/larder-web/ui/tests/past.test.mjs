@@ -46,6 +46,9 @@ test("a folder is seen as it was, restored, and that is undone", async () => {
   await row(page, "Letter.txt").getByText("Deleted since").first().waitFor();
   await row(page, "Plan.txt").getByText("Older version").first().waitFor();
   await row(page, "Same.txt").getByText("Same as now").first().waitFor();
+  const heading = await page.getByRole("columnheader", { name: "Compared with now" }).boundingBox();
+  const cell = await row(page, "Same.txt").getByText("Same as now").first().boundingBox();
+  assert.ok(Math.abs(cell.x - heading.x) < 1, "it stands below its heading");
   assert.equal(await row(page, "New.txt").count(), 0);
   await assertAccessible(page);
 

@@ -12,7 +12,15 @@ import { Row, type RowActions } from "./row";
 import type { Selection } from "./selection";
 
 const texts = words({
-  en: { files: "Files", name: "Name", where: "Where", changed: "Changed", size: "Size", all: "Select all" },
+  en: {
+    files: "Files",
+    name: "Name",
+    where: "Where",
+    changed: "Changed",
+    size: "Size",
+    all: "Select all",
+    compared: "Compared with now",
+  },
   de: {
     files: "Dateien",
     name: "Name",
@@ -20,6 +28,7 @@ const texts = words({
     changed: "Geändert",
     size: "Größe",
     all: "Alle auswählen",
+    compared: "Verglichen mit jetzt",
   },
 });
 
@@ -71,7 +80,7 @@ export function List(props: ListProps) {
         <Heading folder={props.folder} key="name">
           {texts().name}
         </Heading>
-        <span role="columnheader">{texts().where}</span>
+        <span role="columnheader">{props.folder.address().at ? texts().compared : texts().where}</span>
         <Heading folder={props.folder} key="modified_at" isNumber>
           {texts().changed}
         </Heading>
