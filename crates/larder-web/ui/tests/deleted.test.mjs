@@ -79,3 +79,13 @@ test("only owners delete for good, and viewers restore nothing", async () => {
     assert.deepEqual(names, buttons);
   }
 });
+
+test("deleted files have the icons of their kinds, and the page says how long they stay", async () => {
+  await deleteAll(await server.addUser("finn"), ["Plan.PDF", "Costs.xlsx"]);
+  const page = await openDeleted(anna);
+  const group = page.getByRole("region", { name: "2 files deleted by finn" });
+  await group.locator("li", { hasText: "Plan.PDF" }).locator(".kind-pdf").waitFor();
+  await group.locator("li", { hasText: "Costs.xlsx" }).locator(".kind-sheet").waitFor();
+  await page.getByText(/^Kept .*30 days, then removed for good$/).waitFor();
+  assertNoFaults(page);
+});

@@ -18,6 +18,7 @@ const texts = words({
   en: {
     title: "Deleted files",
     kept: (days: number) => `Kept for ${days} days, then removed for good`,
+    keptUsually: "Kept as long as the history of their project, usually 30 days, then removed for good",
     who: "Deleted by",
     anyone: "Anyone",
     you: "You",
@@ -31,6 +32,7 @@ const texts = words({
   de: {
     title: "Gelöschte Dateien",
     kept: (days) => `Bleiben ${days} Tage, dann endgültig weg`,
+    keptUsually: "Bleiben so lange wie der Verlauf ihres Projekts, meist 30 Tage, dann endgültig weg",
     who: "Gelöscht von",
     anyone: "Alle",
     you: "Du",
@@ -65,7 +67,7 @@ export default function DeletedPage() {
     ] as string[];
   }, []);
   const nameOf = (user: string) => (user === me()?.user ? texts().you : user);
-  /** The same for all projects, or nothing is said. */
+  /** The days, if all projects have the same number of their own. */
   const kept = () => {
     const all = new Set(projects().map((project) => project.history_days));
     return all.size === 1 ? [...all][0] : undefined;
@@ -89,7 +91,7 @@ export default function DeletedPage() {
             onPick={(days) => goWith({ days: days || undefined }, { replace: true })}
           />
         </div>
-        <Show when={kept()}>{(days) => <p class="small dim">{texts().kept(days())}</p>}</Show>
+        <p class="small dim">{kept() ? texts().kept(kept()!) : texts().keptUsually}</p>
       </header>
       <Switch>
         <Match when={deletions.error}>

@@ -54,6 +54,18 @@ const texts = words({
   },
 });
 
+/** The server names no media type of a deleted file. These are enough for the icons of common ones. */
+const types: [RegExp, string][] = [
+  [/\.(jpe?g|png|gif|webp|avif|hei[cf]|svg|tiff?)$/i, "image/*"],
+  [/\.(mp4|m4v|mov|mkv|webm|avi)$/i, "video/*"],
+  [/\.(mp3|m4a|flac|ogg|opus|wav)$/i, "audio/*"],
+  [/\.pdf$/i, "application/pdf"],
+  [/\.(xlsx?|ods|csv)$/i, "text/csv"],
+  [/\.(docx?|odt|txt|md)$/i, "text/plain"],
+  [/\.(zip|tar|gz|xz|7z|rar)$/i, "application/zip"],
+];
+const typeByName = (name: string) => types.find(([ending]) => ending.test(name))?.[1] ?? null;
+
 const shownFirst = 3;
 const shownMore = 100;
 
@@ -125,7 +137,7 @@ export function GroupCard(props: CardProps) {
 }
 
 function DeletedRow(props: { item: Deletion; onPurged: () => void }) {
-  const kind = () => ({ ...props.item, mime_type: null });
+  const kind = () => ({ ...props.item, mime_type: typeByName(props.item.name) });
   const extent = () =>
     props.item.type === "folder" ? texts().items(props.item.items ?? 0) : size(props.item.size);
   return (
