@@ -183,6 +183,16 @@ test("a folder is moved into a new one, and never into itself", async () => {
   assertNoFaults(page);
 });
 
+test("an empty folder offers to add something", async () => {
+  const page = await openFolder("Bare", []);
+  await page.getByRole("button", { name: "Add files" }).waitFor();
+  await page.getByRole("button", { name: "New folder" }).click();
+  await page.getByRole("dialog").getByLabel("Name").fill("First");
+  await page.keyboard.press("Enter");
+  await row(page, "First").waitFor();
+  assertNoFaults(page);
+});
+
 test("a viewer has no commands that the server would refuse", async () => {
   const ben = await server.addUser("ben", "viewer");
   await server.put("read.txt");

@@ -14,7 +14,7 @@ import { openFile, openedFile } from "../viewer/opened";
 import { setShownFolder } from "../uploads/add";
 import { words } from "../words";
 import { rename } from "./changes";
-import { createCommands } from "./commands";
+import { createCommands, type Commands } from "./commands";
 import { createDrag } from "./drag";
 import { createFolder, type FolderAddress, type SortKey } from "./folder";
 import { FolderHead } from "./folder-head";
@@ -29,8 +29,18 @@ const Wall = lazy(async () => ({ default: (await import("../photos/wall")).Wall 
 const DetailsPane = lazy(async () => ({ default: (await import("../details/pane")).DetailsPane }));
 
 const texts = words({
-  en: { empty: "Nothing here yet", drop: "Drop files or whole folders anywhere on this page." },
-  de: { empty: "Hier ist noch nichts", drop: "Ziehe Dateien oder ganze Ordner auf diese Seite." },
+  en: {
+    empty: "Nothing here yet",
+    drop: "Drop files or whole folders anywhere on this page.",
+    add: "Add files",
+    newFolder: "New folder",
+  },
+  de: {
+    empty: "Hier ist noch nichts",
+    drop: "Ziehe Dateien oder ganze Ordner auf diese Seite.",
+    add: "Dateien hinzufügen",
+    newFolder: "Neuer Ordner",
+  },
 });
 
 export function FilesPage() {
@@ -110,7 +120,7 @@ export function FilesPage() {
           <Bones />
         </Match>
         <Match when={folder.total() === 0}>
-          <Empty title={texts().empty} text={texts().drop} />
+          <EmptyFolder commands={commands} />
         </Match>
         <Match when={isWall()}>
           <Wall
@@ -147,5 +157,23 @@ export function FilesPage() {
         {(name) => <Viewer folder={folder} commands={commands} name={name()} pick={pick} />}
       </Show>
     </>
+  );
+}
+
+function EmptyFolder(props: { commands: Commands }) {
+  return (
+    <Empty title={texts().empty}>
+      <Show when={props.commands.canWrite()}>
+        <p class="dim desk">{texts().drop}</p>
+        <div class="row">
+          <button class="btn cta" onClick={props.commands.addFiles}>
+            {texts().add}
+          </button>
+          <button class="btn" onClick={props.commands.newFolder}>
+            {texts().newFolder}
+          </button>
+        </div>
+      </Show>
+    </Empty>
   );
 }

@@ -1,6 +1,6 @@
 // What stands in place of content: nothing there, not there yet, or a reason why not.
 
-import { Show, createSignal, onCleanup } from "solid-js";
+import { Show, createSignal, onCleanup, type JSX } from "solid-js";
 import type { Problem } from "../api/call";
 import { words } from "../words";
 
@@ -22,11 +22,14 @@ const texts = words({
   },
 });
 
-export function Empty(props: { title: string; text?: string }) {
+export function Empty(props: { title: string; text?: string; children?: JSX.Element }) {
   return (
     <div class="mid">
       <h2>{props.title}</h2>
-      <p class="dim">{props.text}</p>
+      <Show when={props.text}>
+        <p class="dim">{props.text}</p>
+      </Show>
+      {props.children}
     </div>
   );
 }
