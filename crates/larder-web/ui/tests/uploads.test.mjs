@@ -85,6 +85,7 @@ test("a dropped folder arrives as it is, and is sent only once", async () => {
   const page = await open();
   await drop(page, "Trip");
   await heading(page, "Added 62 files").waitFor();
+  assert.equal(await panel(page).getByRole("button", { name: "Pause" }).count(), 0);
   await page.getByRole("link", { name: "Trip" }).waitFor();
   await assertSame("Trip");
 

@@ -170,13 +170,15 @@ function Summary(props: { onShrink: () => void }) {
     <header>
       <div class="row">
         <h3 class="grow clip">{title()}</h3>
-        <button
-          class="btn icon"
-          aria-label={isPaused() ? texts().goOn : texts().pause}
-          onClick={() => (isPaused() ? goOn() : pause())}
-        >
-          <Icon name={isPaused() ? "play" : "pause"} />
-        </button>
+        <Show when={!progress().isDone || isPaused()}>
+          <button
+            class="btn icon"
+            aria-label={isPaused() ? texts().goOn : texts().pause}
+            onClick={() => (isPaused() ? goOn() : pause())}
+          >
+            <Icon name={isPaused() ? "play" : "pause"} />
+          </button>
+        </Show>
         <button class="btn icon" aria-label={texts().smaller} onClick={() => props.onShrink()}>
           <Icon name="down" />
         </button>
