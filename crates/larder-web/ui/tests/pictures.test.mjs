@@ -34,6 +34,23 @@ function png(width, height, colour) {
   return Buffer.concat([start, part("IHDR", head), part("IDAT", pixels), part("IEND", Buffer.alloc(0))]);
 }
 
+/** Returns ten minutes of silence, which browsers play as a film, too. Source: RFC 2361. */
+function silence() {
+  const sound = Buffer.alloc(8000 * 600, 128);
+  const numbers = (...values) => Buffer.from(new Uint32Array(values).buffer);
+  const format = numbers(16, 0x1_0001, 8000, 8000, 0x8_0001);
+  const parts = [
+    "RIFF",
+    numbers(sound.length + 36),
+    "WAVEfmt ",
+    format,
+    "data",
+    numbers(sound.length),
+    sound,
+  ];
+  return Buffer.concat(parts.map((part) => Buffer.from(part)));
+}
+
 async function openTrip(query = "", options) {
   const page = await browser.open(server.url, options);
   await logIn(page, anna);
@@ -113,6 +130,26 @@ test("the film strip shows the middle of upright pictures, and the arrows its en
   const upright = page.getByRole("dialog").getByRole("button", { name: "1.png" });
   await widthOf(upright.locator("img"));
   assert.deepEqual(await upright.locator("img").boundingBox(), await upright.boundingBox());
+  assertNoFaults(page);
+});
+
+test("a film begins by itself, and Esc closes it after a click on its controls", async () => {
+  await server.put("film.webm", silence());
+  const page = await browser.open(server.url);
+  await logIn(page, anna);
+  await page.getByRole("link", { name: "film.webm" }).click();
+  await page.waitForFunction(() => document.querySelector("video")?.currentTime > 0);
+  const film = page.locator("video");
+  const { height } = await film.boundingBox();
+  assert.ok(height > 600, "it fills the page");
+  await film.evaluate((video) => (video.onpause = () => (video.dataset.paused = "")));
+  // The browser's own button, for which there is no locator.
+  await film.click({ position: { x: 26, y: height - 27 } });
+  await page.locator("video[data-paused]").waitFor();
+  await page.keyboard.press("Escape");
+  await film.waitFor({ state: "detached" });
+  // It has no picture for a thumbnail.
+  page.faults = page.faults.filter((fault) => !fault.includes("Failed to load resource"));
   assertNoFaults(page);
 });
 

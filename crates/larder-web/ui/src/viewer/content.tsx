@@ -60,7 +60,12 @@ export function FileContent(props: ContentProps) {
           src={address()}
           poster={thumbnailAddress({ folder: props.folder, entry: props.file, edge: 1024 })}
           controls
-          preload="metadata"
+          autoplay
+          playsinline
+          onPlay={takeKeys}
+          onPause={takeKeys}
+          onSeeked={takeKeys}
+          onVolumeChange={takeKeys}
           aria-label={props.file.name}
         />
       </Match>
@@ -71,6 +76,11 @@ export function FileContent(props: ContentProps) {
       </Match>
     </Switch>
   );
+}
+
+/** After a click on one of its controls, Chromium would keep all keys in there, also Esc. */
+function takeKeys({ currentTarget: film }: { currentTarget: HTMLVideoElement }) {
+  if (film.matches(":hover:focus-within")) film.focus();
 }
 
 /** A picture: the thumbnail at once, and then the original over it. */
