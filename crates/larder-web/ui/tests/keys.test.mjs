@@ -67,6 +67,7 @@ test("an empty folder is filled, and what is in it is renamed, moved and deleted
   await tabTo(page.getByRole("button", { name: "Old", exact: true }));
   await page.getByText("No folders in here").waitFor();
   await tabTo(page.getByRole("button", { name: "Move here" }));
+  await page.getByText("Moved to “Old”").waitFor();
   await gone(link("notes.txt"));
   await press("Home", "Enter");
   await link("notes.txt").waitFor();
