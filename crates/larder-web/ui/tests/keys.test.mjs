@@ -44,7 +44,7 @@ async function openFolder(name, paths) {
   await server.change([{ op: "mkdir", path: name }, ...paths.map(add)]);
   await page.goto(`${server.url}/p/home/${name}`);
   await page
-    .getByText(/^\d+ items?$/)
+    .getByText(/^\d+ items?( · |$)/)
     .first()
     .waitFor();
   await page.getByRole("button", { name: "Add", exact: true }).waitFor();
