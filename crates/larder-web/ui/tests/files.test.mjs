@@ -92,13 +92,104 @@ test("a folder says its size, and a long copy how far it is", async () => {
   assertNoFaults(page);
 });
 
-test("a tap beside a name opens it, or adds it to a selection", async () => {
+test("a tap opens a file, or adds it to what a long press has selected", async () => {
   const page = await openFolder("Pocket", ["a.txt", "b.txt"], { size: "phone" });
   const beside = { position: { x: 250, y: 30 } };
   await row(page, "a.txt").tap(beside);
   await page.getByRole("dialog", { name: "a.txt" }).getByRole("button", { name: "Close" }).tap();
-  await row(page, "b.txt").tap(beside);
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  assert.equal(await page.getByRole("row", { selected: true }).count(), 0);
+
+  const { y } = await row(page, "a.txt").boundingBox();
+  const debug = await page.context().newCDPSession(page);
+  await debug.send("Input.dispatchTouchEvent", { type: "touchStart", touchPoints: [{ x: 250, y: y + 30 }] });
+  await page.getByRole("toolbar", { name: "1 selected" }).waitFor();
+  await debug.send("Input.dispatchTouchEvent", { type: "touchEnd", touchPoints: [] });
+  await page.getByRole("link", { name: "b.txt" }).tap();
   await page.getByRole("toolbar", { name: "2 selected" }).waitFor();
+  await row(page, "a.txt").tap(beside);
+  await page.getByRole("toolbar", { name: "1 selected" }).waitFor();
+  assertNoFaults(page);
+});
+
+test("rows stay where they are while several are selected", async () => {
+  const page = await openFolder("Boxes", ["a.txt", "b.txt", "c.txt"]);
+  const box = (name) => page.getByRole("checkbox", { name: `Select ${name}` });
+  await box("a.txt").click();
+  const last = await box("c.txt").boundingBox();
+  await box("b.txt").click();
+  await page.getByRole("toolbar", { name: "2 selected" }).waitFor();
+  assert.deepEqual(await box("c.txt").boundingBox(), last);
+  await page.mouse.click(last.x - 4, last.y - 4);
+  await page.getByRole("toolbar", { name: "3 selected" }).waitFor();
+  await assertAccessible(page);
+  await box("a.txt").dblclick();
+  assert.equal(await page.evaluate(() => location.search), "", "no file is open");
+  assertNoFaults(page);
+});
+
+test("on a phone, menus have the commands of a folder, and the versions of a file", async () => {
+  const name = "The second floor and the attic above the garage";
+  const page = await openFolder(name, ["a.txt", "b.txt"], { size: "phone" });
+  await page.getByRole("button", { name: "More for b.txt" }).tap();
+  await page.getByRole("menuitem", { name: "Details and versions" }).tap();
+  const details = page.getByRole("complementary", { name: "Details" });
+  await details.getByRole("heading", { name: "b.txt" }).waitFor();
+  await details.getByRole("heading", { name: "Versions" }).waitFor();
+  await details.getByRole("button", { name: "Close" }).tap();
+
+  assert.ok(await page.locator(".main").evaluate((main) => main.scrollWidth <= main.clientWidth));
+  await page.getByRole("button", { name: "Commands for this folder" }).tap();
+  await page.getByRole("menuitem", { name: "Share" }).tap();
+  await page.getByRole("dialog", { name: `Share “${name}”` }).waitFor();
+  assertNoFaults(page);
+});
+
+test("a tap beside a menu or the side bar only closes it", async () => {
+  const page = await openFolder("Sheets", ["a.txt"], { size: "phone" });
+  await row(page, "a.txt").waitFor();
+  const { y } = await row(page, "a.txt").boundingBox();
+  for (const [button, opened] of [
+    ["More for a.txt", page.getByRole("menu")],
+    ["Menu", page.getByRole("link", { name: "Starred" })],
+  ]) {
+    await page.getByRole("button", { name: button, exact: true }).tap();
+    await opened.waitFor();
+    await page.touchscreen.tap(325, y + 30);
+    await opened.waitFor({ state: "hidden" });
+    assert.equal(await page.evaluate(() => location.search), "", "no file is open");
+  }
+  assertNoFaults(page);
+});
+
+test("a folder is moved into a new one, and never into itself", async () => {
+  await server.change(
+    ["Box", "Shelf"].map((name) => ({ op: "mkdir", path: `Attic/${name}`, parents: true })),
+  );
+  const page = await browser.open(`${server.url}/p/home/Attic`);
+  await logIn(page, anna);
+  await page.getByRole("button", { name: "More for Box" }).click();
+  await page.getByRole("menuitem", { name: "Move to" }).click();
+  const picker = page.getByRole("dialog", { name: "Move “Box” to" });
+  await picker.getByRole("button", { name: "Shelf" }).waitFor();
+  assert.deepEqual(await picker.getByRole("listitem").allInnerTexts(), ["Shelf"]);
+  assert.ok(await picker.getByRole("button", { name: "Move here" }).isDisabled(), "it is here already");
+  await picker.getByRole("button", { name: "New folder" }).click();
+  await page.getByRole("dialog", { name: "New folder" }).getByLabel("Name").fill("Cellar");
+  await page.keyboard.press("Enter");
+  await picker.getByRole("button", { name: "Move here" }).click();
+  await page.getByText("Moved to “Cellar”").waitFor();
+  await server.send("GET", "/api/projects/home/files/Attic/Cellar/Box?meta");
+  assertNoFaults(page);
+});
+
+test("an empty folder offers to add something", async () => {
+  const page = await openFolder("Bare", []);
+  await page.getByRole("button", { name: "Add files" }).waitFor();
+  await page.getByRole("button", { name: "New folder" }).click();
+  await page.getByRole("dialog").getByLabel("Name").fill("First");
+  await page.keyboard.press("Enter");
+  await row(page, "First").waitFor();
   assertNoFaults(page);
 });
 
@@ -111,7 +202,7 @@ test("a viewer has no commands that the server would refuse", async () => {
   const commands = await page.getByRole("menuitem").allInnerTexts();
   assert.deepEqual(
     commands.map((command) => command.split("\n")[0]),
-    ["Open", "Download"],
+    ["Open", "Download", "Details and versions"],
   );
   assert.equal(await page.getByRole("button", { name: "Add" }).count(), 0);
 });

@@ -44,7 +44,7 @@ async function openFolder(name, paths) {
   await server.change([{ op: "mkdir", path: name }, ...paths.map(add)]);
   await page.goto(`${server.url}/p/home/${name}`);
   await page
-    .getByText(/^\d+ items?\b/)
+    .getByText(/^\d+ items?( · |$)/)
     .first()
     .waitFor();
   await page.getByRole("button", { name: "Add", exact: true }).waitFor();
@@ -67,6 +67,7 @@ test("an empty folder is filled, and what is in it is renamed, moved and deleted
   await tabTo(page.getByRole("button", { name: "Old", exact: true }));
   await page.getByText("No folders in here").waitFor();
   await tabTo(page.getByRole("button", { name: "Move here" }));
+  await page.getByText("Moved to “Old”").waitFor();
   await gone(link("notes.txt"));
   await press("Home", "Enter");
   await link("notes.txt").waitFor();

@@ -3,6 +3,7 @@
 import type { Entry } from "../api/types";
 import { base } from "../address";
 import { call, contentAddress, ofProject } from "../api/call";
+import { number } from "../format";
 import { projectCalled } from "../frame/projects";
 import { openDialog } from "../parts/dialog";
 import type { Command } from "../parts/menu";
@@ -21,6 +22,7 @@ const texts = words({
   en: {
     open: "Open",
     download: "Download",
+    details: "Details and versions",
     rename: "Rename",
     move: "Move to …",
     copy: "Copy to …",
@@ -32,12 +34,16 @@ const texts = words({
     newText: "New text file",
     addFiles: "Add files",
     addFolder: "Add a whole folder",
+    moving: (what: string) => `Move ${what} to …`,
+    copying: (what: string) => `Copy ${what} to …`,
+    what: (n: number, name: string) => (n === 1 ? `“${name}”` : `${number(n)} items`),
     moveHere: "Move here",
     copyHere: "Copy here",
   },
   de: {
     open: "Öffnen",
     download: "Herunterladen",
+    details: "Details und Versionen",
     rename: "Umbenennen",
     move: "Verschieben nach …",
     copy: "Kopieren nach …",
@@ -49,6 +55,9 @@ const texts = words({
     newText: "Neue Textdatei",
     addFiles: "Dateien hinzufügen",
     addFolder: "Ganzen Ordner hinzufügen",
+    moving: (what) => `${what} verschieben nach …`,
+    copying: (what) => `${what} kopieren nach …`,
+    what: (n, name) => (n === 1 ? `„${name}“` : `${number(n)} Elemente`),
     moveHere: "Hierher verschieben",
     copyHere: "Hierher kopieren",
   },
@@ -63,6 +72,8 @@ interface Page {
   canWrite: () => boolean;
   open: (entry: Entry) => void;
   rename: (entry: Entry) => void;
+  /** Shows the details of the active entry, if the page has room for them. */
+  showDetails?: () => void;
 }
 
 export type Commands = ReturnType<typeof createCommands>;
@@ -87,13 +98,14 @@ export function createCommands(page: Page) {
       const entries = chosen(entry);
       if (entries.length === 0) return;
       const [title, button] =
-        op === "copy" ? [texts().copy, texts().copyHere] : [texts().move, texts().moveHere];
-      const start = { project: projectOf(entries[0]!, project()), path: parentOf(entries[0]!.path) };
+        op === "copy" ? [texts().copying, texts().copyHere] : [texts().moving, texts().moveHere];
+      const places = entries.map((one) => ({ project: projectOf(one, project()), path: one.path }));
       openDialog((close) => (
         <FolderPicker
-          title={title}
+          title={title(texts().what(entries.length, entries[0]!.name))}
           button={button}
-          start={start}
+          start={{ ...places[0]!, path: parentOf(places[0]!.path) }}
+          moved={op === "rename" ? places : undefined}
           onClose={close}
           onChoose={(target) => {
             selection.none();
@@ -147,6 +159,8 @@ export function createCommands(page: Page) {
       { name: texts().open, icon: "right", key: "↵", run: () => page.open(entry) },
       { name: texts().download, icon: "download", run: () => run.download(entry) },
     ];
+    if (isOne && page.showDetails && entry.type === "file")
+      reads.push({ name: texts().details, icon: "details", key: "I", run: page.showDetails });
     const possible = page.canWrite() ? [...reads, ...changes] : reads;
     return isOne ? possible : possible.filter(({ name }) => name !== texts().open && name !== texts().rename);
   }

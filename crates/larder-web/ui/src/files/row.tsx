@@ -10,6 +10,7 @@ import { words } from "../words";
 import { Marks } from "../sharing/marks";
 import type { Drag } from "./drag";
 import type { Folder } from "./folder";
+import { onLongPress } from "./long-press";
 import { pictured, projectOf, stemLength, visible } from "./paths";
 import type { Selection } from "./selection";
 import { Thumbnail } from "./thumbnail";
@@ -101,7 +102,8 @@ function EntryRow(props: { list: RowList; index: number; entry: Entry }) {
       aria-selected={isPicked()}
       draggable={list.renaming !== props.entry.id}
       onClick={onClick}
-      onDblClick={() => list.onOpen(props.entry)}
+      onPointerDown={(event) => onLongPress(event, () => isPicked() || list.selection.toggle(index))}
+      onDblClick={(event) => !(event.target as Element).closest("button, input") && list.onOpen(props.entry)}
       onContextMenu={(event) => {
         if (!isPicked()) list.selection.only(index);
         list.onMenu(event, props.entry);
@@ -133,7 +135,10 @@ function EntryRow(props: { list: RowList; index: number; entry: Entry }) {
         <Thumbnail folder={list.folder.address()} entry={props.entry} edge={64} />
       </span>
       <span class="two" role="gridcell">
-        <Show when={list.renaming === props.entry.id} fallback={<Name list={list} entry={props.entry} />}>
+        <Show
+          when={list.renaming === props.entry.id}
+          fallback={<Name list={list} index={index} entry={props.entry} />}
+        >
           <NewName name={props.entry.name} onEnd={(name) => list.onRename(props.entry, name)} />
         </Show>
         <small class="dim phone clip">
@@ -170,8 +175,8 @@ function EntryRow(props: { list: RowList; index: number; entry: Entry }) {
   );
 }
 
-function Name(props: { list: RowList; entry: Entry }) {
-  const { list } = props;
+function Name(props: { list: RowList; index: number; entry: Entry }) {
+  const { list, index } = props;
   const project = () => projectOf(props.entry, list.folder.address().project);
   const address = () => toFolder(project(), props.entry.path, list.folder.address().at);
 
@@ -180,7 +185,9 @@ function Name(props: { list: RowList; entry: Entry }) {
     const selects = event.ctrlKey || event.metaKey || event.shiftKey;
     if (selects) return;
     event.preventDefault();
-    list.onOpen(props.entry);
+    const isTap = (event as PointerEvent).pointerType === "touch";
+    if (isTap && list.selection.picked().size > 0) list.selection.toggle(index);
+    else list.onOpen(props.entry);
   }
 
   return (
