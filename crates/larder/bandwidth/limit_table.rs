@@ -2,14 +2,13 @@
 //! users and devices, and the network mode of a device.
 
 use super::accounts::LimitedAccount;
-use crate::actor;
 use larder_core::{Error, ErrorKind, Result};
-use larder_drive::Drive;
+use larder_drive::{Actor, Door, Drive};
 use larder_policy::{Direction, NetworkMode, Timetable};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{RawTable, records};
 use larder_store::{Catalog, Durability, Op};
-use larder_team::{Caller, Team};
+use larder_team::{Caller, SERVER, Team};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -265,7 +264,7 @@ impl LimitTable {
             return Ok(());
         }
         ops.extend(noted);
-        drive.commit(&actor::server(), Vec::new(), ops, Durability::Power).map(drop)
+        drive.commit(&Actor::new(Door::Api, 0, 0, SERVER), Vec::new(), ops, Durability::Power).map(drop)
     }
 }
 

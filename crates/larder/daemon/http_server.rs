@@ -110,8 +110,8 @@ impl HttpServer {
         let counts = Arc::<HttpCounts>::default();
         let metrics = Arc::new(Metrics { http: Some((counts.clone(), limiter.top().clone())), ..metrics });
         let (uid, gid) = actor::ids();
-        let auth = Arc::new(Auth::new(team.clone()));
         let random = crate::random::fill;
+        let auth = Arc::new(Auth::new(team.clone(), random));
         // Both services share the budget, because request bodies use the same memory.
         let budget = MemoryBudget::default();
         let dav = larder_dav::DavSettings {
@@ -211,7 +211,8 @@ pub fn certificate(http: &ServerSettings, data: &Path) -> Result<Option<Tls>> {
 /// Returns what renews the certificate `tls` of a server, if an authority signs it.
 fn renewal(http: &ServerSettings, tls: Option<&Arc<Tls>>, data: &Path) -> Option<Renewal> {
     let Some(CertificateSource::Acme(settings)) = &http.certificate else { return None };
-    Some(Renewal { settings: settings.clone(), tls: tls?.clone(), data: data.to_owned() })
+    let jitter = crate::random::jitter;
+    Some(Renewal { settings: settings.clone(), tls: tls?.clone(), data: data.to_owned(), jitter })
 }
 
 /// Returns all names and addresses that a server knows of itself.

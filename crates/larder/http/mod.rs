@@ -12,7 +12,7 @@
 //! - `shares` serves share links to people without an account, and `nextcloud` the clients of Nextcloud.
 //! - `auth` finds the user or device that sent a request, and `openid` logs people in with a provider.
 //!   `web_client` asks that, and the authority that signs the certificate of the server.
-//! - `counts` counts requests, connections and bytes.
+//! - `counts` counts requests, connections and bytes. `system` has what the operating system gives.
 
 pub mod archives;
 pub mod auth;
@@ -36,6 +36,7 @@ pub mod request_body;
 pub mod router;
 pub mod shares;
 pub mod stream;
+pub mod system;
 pub mod tls;
 pub mod watched_socket;
 pub mod web_client;

@@ -12,6 +12,7 @@ use super::password_events::PasswordEvents;
 use super::refusal::Refusal;
 use crate::clock::tick;
 use crate::http::proxy::request_client::described;
+use crate::http::system::Random;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, header};
@@ -40,6 +41,7 @@ const KNOWN_MAX: usize = 4096;
 /// Authenticates users by password.
 pub struct Auth {
     team: Arc<Team>,
+    pub random: Random,
     key: [u8; 32],
     known: Mutex<HashMap<Fingerprint, Caller>>,
     /// Right passwords that came without a code, each with the access version at which it was checked. An
@@ -93,11 +95,12 @@ impl Drop for CheckSlot {
 
 impl Auth {
     /// Creates an authenticator with an empty cache.
-    pub fn new(team: Arc<Team>) -> Self {
+    pub fn new(team: Arc<Team>, random: fn(&mut [u8])) -> Self {
         Self {
             events: PasswordEvents::new(team.clone()),
             team,
-            key: crate::random::array(),
+            random: Random(random),
+            key: Random(random).array(),
             known: Mutex::default(),
             codeless: Mutex::default(),
             wrong: Mutex::default(),

@@ -3,6 +3,7 @@
 //! pending log-ins of others.
 
 use super::attempts::network;
+use crate::http::system::Random;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
@@ -71,8 +72,8 @@ impl<T> PendingLogIns<T> {
 }
 
 /// Returns a text that no one can guess, with letters that need no escape anywhere.
-pub fn new_secret() -> String {
-    URL_SAFE_NO_PAD.encode(crate::random::array::<32>())
+pub fn new_secret(random: Random) -> String {
+    URL_SAFE_NO_PAD.encode(random.array::<32>())
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use crate::http::html::{SentForm, escaped, page};
 use crate::http::openid;
 use crate::http::proxy::Client;
 use crate::http::proxy::request_client::described;
+use crate::http::system::Random;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -71,8 +72,8 @@ impl AskingClient {
 
 impl LogIns {
     /// Adds a client. Returns its secrets: that for the result, and that in the address of the page.
-    fn begin(&self, client: ClientName, now: Instant) -> [String; 2] {
-        let secrets = [new_secret(), new_secret()];
+    fn begin(&self, client: ClientName, now: Instant, random: Random) -> [String; 2] {
+        let secrets = [new_secret(random), new_secret(random)];
         let [poll, flow] = secrets.clone();
         let address = client.address;
         // Strangers can begin log-ins, and may send anything in its place.
@@ -122,7 +123,7 @@ pub async fn begin(
     let kind = if device.is_some() { TokenKind::Device } else { TokenKind::App };
     let name = name_of(&device.unwrap_or(agent));
     let asking = ClientName { name, address: client.address, kind, replaces };
-    let [poll, flow] = pages.log_ins.begin(asking, Instant::now());
+    let [poll, flow] = pages.log_ins.begin(asking, Instant::now(), pages.auth.random);
     let endpoint = format!("{server}/index.php/login/v2/poll");
     let page = format!("{server}/index.php/login/v2/flow/{flow}");
     let answer = json!({ "poll": { "token": poll, "endpoint": endpoint }, "login": page });
@@ -277,6 +278,7 @@ fn ended() -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::system::counted;
     use std::time::Duration;
 
     #[test]
@@ -285,7 +287,7 @@ mod tests {
         let now = Instant::now();
         let address = IpAddr::from([10, 0, 0, 1]);
         let client = ClientName { name: "mirall".to_owned(), address, kind: TokenKind::App, replaces: None };
-        let [poll, flow] = log_ins.begin(client.clone(), now);
+        let [poll, flow] = log_ins.begin(client.clone(), now, Random(counted));
         assert_eq!(log_ins.client(&flow, now), Some(client));
         assert!(log_ins.take(&poll, now).is_none());
         let grant = |flow: &str, user: &str| log_ins.grant(flow, &Caller::operator(user), now);
@@ -315,7 +317,7 @@ mod tests {
             let name = "laptop".to_owned();
             let address = IpAddr::from([10, 0, 0, 1]);
             let client = ClientName { name, address, kind: TokenKind::Device, replaces: Some(secret) };
-            let [_, flow] = log_ins.begin(client, now);
+            let [_, flow] = log_ins.begin(client, now, Random(counted));
             log_ins.client(&flow, now).is_some_and(|client| client.replaces.is_some())
         };
         assert!(kept("A".repeat(43)));

@@ -88,7 +88,7 @@ async fn start(
         Ok(begun) => begun,
         Err(error) => return pages.failed(&error),
     };
-    let secret = new_secret();
+    let secret = new_secret(pages.auth.random);
     let cookie = cookie::set_log_in(Some(&secret), pages.guard.is_secure(client, &headers));
     let log_in = LogIn { secret, to: target(&uri), stage: Stage::Away(begun) };
     pages.log_ins.add(log_in, client.address, Instant::now());

@@ -47,7 +47,7 @@ pub struct Passwords {
 impl Passwords {
     /// Checks passwords for the team of `auth`.
     pub fn new(auth: Arc<Auth>, guard: Arc<RequestGuard>) -> Self {
-        Self { auth, guard, key: crate::random::array(), known: Mutex::default() }
+        Self { key: auth.random.array(), auth, guard, known: Mutex::default() }
     }
 
     /// Returns true if the sender of a request knows the password of a link: it has the cookie, or sends the

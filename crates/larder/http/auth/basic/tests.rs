@@ -1,6 +1,7 @@
 //! Tests which log-ins are remembered, and how credentials are read.
 
 use super::*;
+use crate::http::system::counted;
 use futures_util::FutureExt;
 use larder_core::{ErrorKind, ProjectNumber, Role, Timestamp};
 use larder_drive::{Clock, Drive, DriveParts, DriveSettings};
@@ -27,7 +28,7 @@ impl Login {
         let faults = Faults::default();
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
-        let random = crate::random::fill;
+        let random = counted;
         let chunks = Arc::new(MemoryChunks::default());
         let parts = DriveParts { chunks, catalog: catalog.clone(), clock: clock.clone(), random };
         let home = Drive::open(parts, DriveSettings::default()).expect("drive opens");
@@ -36,7 +37,7 @@ impl Login {
         let value = format!("Basic {}", STANDARD.encode("ann:long enough"));
         let value = HeaderValue::from_str(&value).expect("the header is valid");
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value)]);
-        let login = Self { auth: Arc::new(Auth::new(team)), headers, faults };
+        let login = Self { auth: Arc::new(Auth::new(team, random)), headers, faults };
         login.add("ann", Role::Editor);
         login.identify().expect("the password is right");
         assert!(login.is_remembered());

@@ -9,7 +9,6 @@ mod order;
 
 use super::{Tls, TlsFiles, self_signed};
 use crate::http::web_client::WebClient;
-use crate::random;
 use larder_core::{Error, Result};
 use larder_drive::Clock;
 use larder_policy::retry;
@@ -71,7 +70,10 @@ pub struct Renewal {
     pub settings: AcmeSettings,
     /// The certificate, from [`load`].
     pub tls: Arc<Tls>,
+    /// The data directory, which has the certificate and the account.
     pub data: PathBuf,
+    /// Returns a random number, which selects the wait before a retry.
+    pub jitter: fn() -> u32,
 }
 
 /// Loads the certificate in the data directory. If there is none, or it is damaged, the server makes one for
@@ -102,7 +104,7 @@ impl Renewal {
                 }
                 Err(error) => {
                     failures += 1;
-                    let wait = pause(failures, random::jitter());
+                    let wait = pause(failures, (self.jitter)());
                     let hint = error.hint();
                     tracing::warn!(%error, hint, retry_s = wait.as_secs(), "certificate not renewed");
                     wait
