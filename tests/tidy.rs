@@ -30,7 +30,7 @@ const FN_NAME_MAX: usize = 60;
 const FOLDER_FILES_MAX: usize = 20;
 
 /// Ranks of the crates. A crate may use only crates of lower ranks.
-const RANKS: [(&str, u8); 15] = [
+const RANKS: [(&str, u8); 16] = [
     ("larder-core", 0),
     ("larder-gate", 1),
     ("larder-policy", 1),
@@ -45,8 +45,9 @@ const RANKS: [(&str, u8); 15] = [
     ("larder-dav", 4),
     ("larder-api", 4),
     ("larder-web", 4),
+    ("larder-http", 5),
     // Above all others, so that they can depend on it for their tests only.
-    ("larder-testkit", 5),
+    ("larder-testkit", 6),
 ];
 
 /// The list of banned phrases, which cannot follow its own rule.

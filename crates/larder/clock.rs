@@ -10,8 +10,3 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 pub fn tick() -> Tick {
     Tick(u64::try_from(START.elapsed().as_nanos()).unwrap_or(u64::MAX))
 }
-
-/// Returns the instant of a tick, for tokio's timers.
-pub fn instant(tick: Tick) -> tokio::time::Instant {
-    (*START + std::time::Duration::from_nanos(tick.0)).into()
-}

@@ -3,9 +3,7 @@
 //! Only this crate reads the environment and asks the system for randomness. The behaviour of a drive
 //! is in larder-drive and must not be duplicated here.
 
-mod accept;
 mod actor;
-mod bandwidth;
 mod cli;
 mod clock;
 mod config;
@@ -13,7 +11,6 @@ mod control;
 mod daemon;
 mod drive;
 mod health;
-mod http;
 mod metrics;
 mod random;
 mod remote;

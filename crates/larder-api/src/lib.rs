@@ -4,7 +4,7 @@
 //!
 //! This crate is an adapter. It translates requests into calls of [`larder_drive::Drive`] and errors into
 //! problems (RFC 9457). Between requests it keeps only the number of open streams, the ranges granted
-//! recently, which requests append to uploads, and lists of chunks that it can rebuild. The `larder` command
+//! recently, which requests append to uploads, and lists of chunks that it can rebuild. `larder-http`
 //! above it authenticates callers and handles TLS, throttling and timeouts.
 
 #![warn(unreachable_pub)]

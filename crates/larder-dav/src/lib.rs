@@ -3,7 +3,7 @@
 //!
 //! This crate is an adapter. It translates requests into calls of [`larder_drive::Drive`] and
 //! errors into statuses, and keeps no state between two requests, except for checksums that it can
-//! compute again. Authentication, TLS, throttling and timeouts are the job of the `larder` command
+//! compute again. Authentication, TLS, throttling and timeouts are the job of `larder-http`
 //! above it.
 //!
 //! | method | implemented by | property |

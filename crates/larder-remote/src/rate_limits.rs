@@ -1,5 +1,6 @@
 //! Rate limits for calls to a server, as set by the owner of the connection. The program implements the
-//! limits, in `larder/bandwidth/meter.rs`. This module waits as they demand, and reports what has moved.
+//! limits, in `larder-http/src/bandwidth/meter.rs`. This module waits as they demand, and reports what has
+//! moved.
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};

@@ -1,12 +1,12 @@
 //! Settings of a server's certificate, which comes from files, from the server itself, or from an authority.
-//! Only one of these sources may be set. `http::tls` reads or obtains the certificate later.
+//! Only one of these sources may be set. `larder-http` reads or obtains the certificate later.
 
 use super::Config;
 use super::options::ServerOptions;
-use crate::http::tls::acme::AcmeSettings;
-use crate::http::tls::{CertificateSource, TlsFiles, certificates};
 use http::Uri;
 use larder_core::{Error, Result};
+use larder_http::tls::acme::AcmeSettings;
+use larder_http::tls::{CertificateSource, TlsFiles, certificates};
 use larder_remote::TrustAnchor;
 use rustls::pki_types::DnsName;
 

@@ -97,7 +97,9 @@ impl fmt::Display for Words {
 
 fn targets(filter: Option<&str>) -> Result<Targets> {
     let Some(filter) = filter else { return Ok(Targets::new().with_default(LevelFilter::WARN)) };
-    Targets::from_str(filter)
+    // Filters may name the HTTP server as a module of the program.
+    let renamed = filter.contains("larder::http").then(|| filter.replace("larder::http", "larder_http"));
+    Targets::from_str(&renamed.map_or_else(|| filter.to_owned(), |renamed| format!("{filter},{renamed}")))
         .map_err(|e| Error::invalid(format!("invalid log filter {filter:?}")).with_source(e))
 }
 
@@ -155,6 +157,7 @@ mod tests {
             enabled(Some("larder=debug"), "larder_drive::push", Level::DEBUG),
             "a prefix names all crates"
         );
+        assert!(enabled(Some("warn,larder::http=debug"), "larder_http::router", Level::DEBUG));
         assert!(!enabled(None, "larder", Level::INFO) && enabled(None, "larder", Level::WARN));
         assert!(targets(Some("larder=loud")).is_err());
     }

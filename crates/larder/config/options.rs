@@ -5,10 +5,10 @@
 //!
 //! A setting that is on or off is an `Option<bool>`, so that a flag or a variable can end what the file says.
 
-use crate::http::proxy::Network;
-use crate::http::proxy::public_url::PublicUrl;
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
+use larder_http::proxy::Network;
+use larder_http::proxy::public_url::PublicUrl;
 use larder_sync::ConflictPolicy;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};

@@ -2,10 +2,10 @@
 
 use super::Config;
 use super::options::ProviderOptions;
-use crate::http::openid::pages::RETURN;
-use crate::http::openid::provider::ProviderSettings;
-use crate::http::proxy::public_url::{PublicUrl, is_this_machine};
 use larder_core::{Error, Result};
+use larder_http::openid::pages::RETURN;
+use larder_http::openid::provider::ProviderSettings;
+use larder_http::proxy::public_url::{PublicUrl, is_this_machine};
 use openidconnect::{ClientId, ClientSecret, IssuerUrl, RedirectUrl};
 
 impl Config {

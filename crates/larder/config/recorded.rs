@@ -3,7 +3,7 @@
 
 use super::server::ServerSettings;
 use super::{DAY_NS, StoreSettings};
-use crate::http::tls::CertificateSource;
+use larder_http::tls::CertificateSource;
 use std::collections::BTreeMap;
 
 /// Returns the values of these settings, by their names in the configuration file. None is a secret.

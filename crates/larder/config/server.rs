@@ -2,13 +2,13 @@
 
 use super::options::{PORT, ServerOptions, address};
 use super::{Config, within};
-use crate::bandwidth::limit_table::RateLimits;
-use crate::http::auth::rates::FILES_PER_USER;
-use crate::http::openid::provider::ProviderSettings;
-use crate::http::proxy::Proxies;
-use crate::http::proxy::public_url::PublicUrl;
-use crate::http::tls::CertificateSource;
 use larder_core::{Error, Result};
+use larder_http::auth::rates::FILES_PER_USER;
+use larder_http::bandwidth::limit_table::RateLimits;
+use larder_http::openid::provider::ProviderSettings;
+use larder_http::proxy::Proxies;
+use larder_http::proxy::public_url::PublicUrl;
+use larder_http::tls::CertificateSource;
 use larder_policy::{Direction, Timetable, parse_size};
 use larder_team::UploadSettings;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -5,7 +5,7 @@
 
 use super::server::ServerSettings;
 use super::{DAY_NS, StoreSettings};
-use crate::http::tls::CertificateSource;
+use larder_http::tls::CertificateSource;
 use serde_json::{Value, json};
 
 /// Returns the settings of a store, and of its server if there is one: numbers, booleans and fixed words.

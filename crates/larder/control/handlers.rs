@@ -7,16 +7,16 @@ use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, Unsen
 use super::rules::{RulesAnswer, RulesEditor};
 use super::store::{self, GcAnswer, RebuildAnswer, ScrubAnswer};
 use super::{conflicts, fetches, history, residency};
-use crate::bandwidth::limiter::Limiter;
 use crate::config::options::MountPolicy;
 use crate::drive::mounts::Mounts;
 use crate::drive::open_drive::OpenDrive;
 use crate::health;
-use crate::http::tls::Tls;
 use crate::metrics::Metrics;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_drive::{Drive, SeenBy, Stoppable};
+use larder_http::bandwidth::limiter::Limiter;
+use larder_http::tls::Tls;
 use larder_policy::rules::{Rule, RulesChange};
 use larder_sync::UnsentFiles;
 use serde_json::Value;

@@ -2,12 +2,12 @@
 //! Without one, the change is only saved, for the next start.
 
 use super::handlers::Operator;
-use crate::bandwidth::accounts::LimitedAccount;
-use crate::bandwidth::limit_table::{self, LimitTable, LimitTexts, LimitUpdate, RateLimits};
-use crate::bandwidth::limiter::Limiter;
 use crate::remote::session::RemoteSession;
-use crate::time;
 use larder_core::{Error, Result};
+use larder_http::bandwidth::accounts::LimitedAccount;
+use larder_http::bandwidth::limit_table::{self, LimitTable, LimitTexts, LimitUpdate, RateLimits};
+use larder_http::bandwidth::limiter::Limiter;
+use larder_http::system::clock;
 use larder_policy::{NetworkMode, Timetable};
 use larder_store::Op;
 use larder_team::{Caller, SERVER};
@@ -46,7 +46,7 @@ pub struct LimitsAnswer {
 impl LimitsAnswer {
     fn of(limits: &RateLimits) -> Self {
         let off = Timetable::always(None);
-        let now = time::week_minute();
+        let now = clock::week_minute();
         let shown = |limit: &Option<Timetable>| {
             let limit = limit.as_ref().unwrap_or(&off);
             let is_paused = limit.pause_at(now).is_some();

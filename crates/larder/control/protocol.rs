@@ -5,13 +5,13 @@
 //! first.
 
 use super::json_path;
-use crate::bandwidth::accounts::LimitedAccount;
-use crate::bandwidth::limit_table::LimitTexts;
 use crate::config::options::MountPolicy;
 use larder_api::RestCall;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::fetch::FetchOrder;
 use larder_drive::maintenance::TaskProgress;
+use larder_http::bandwidth::accounts::LimitedAccount;
+use larder_http::bandwidth::limit_table::LimitTexts;
 use larder_policy::NetworkMode;
 use larder_policy::rules::RulesChange;
 use larder_sync::conflict::Keep;

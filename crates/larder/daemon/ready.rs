@@ -2,8 +2,8 @@
 //! systemd. The status must not contain the password, because every user can read it with `systemctl status`.
 
 use super::{background, sd_notify};
-use crate::http::proxy::public_url::note_on_name;
 use larder_core::Result;
+use larder_http::proxy::public_url::note_on_name;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt;

@@ -5,10 +5,10 @@
 use super::{reports, scheduled};
 use crate::control::handlers::Operator;
 use crate::drive::open_drive::OpenDrive;
-use crate::http::counts::HttpCounts;
 use larder_core::{Error, Result};
 use larder_drive::HashingLeft;
 use larder_drive::maintenance::GcReport;
+use larder_http::counts::HttpCounts;
 use larder_team::ServerTask;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,14 +6,14 @@
 
 mod labelled;
 
-use crate::bandwidth::accounts::LimitPair;
 use crate::drive::open_drive::OpenDrive;
-use crate::http::counts::HttpCounts;
-use crate::http::tls::Tls;
 use crate::remote::session::RemoteSession;
 use labelled::{Durations, Labelled};
 use larder_drive::Usage;
 use larder_fuse::Requests;
+use larder_http::bandwidth::accounts::LimitPair;
+use larder_http::counts::HttpCounts;
+use larder_http::tls::Tls;
 use larder_policy::Rate;
 use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::metrics::counter::ConstCounter;

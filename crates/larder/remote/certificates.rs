@@ -1,7 +1,7 @@
 //! The certificates that a user trusts in place of the system's.
 
-use crate::http::tls::FINGERPRINT;
 use larder_core::{Error, Result, hex};
+use larder_http::tls::FINGERPRINT;
 use larder_remote::TrustAnchor;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

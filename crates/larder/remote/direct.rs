@@ -3,9 +3,6 @@
 //! Readers learn from the server where this machine is. It sends nothing but chunks, and only those for which
 //! the server has signed the request: see [`WireListener`].
 
-use crate::accept::next_connection;
-use crate::http::tls::self_signed::{self, OUTSIDE, own_address};
-use crate::http::tls::{FINGERPRINT, Tls};
 use crate::random;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, StatusCode, Uri};
@@ -15,6 +12,9 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use larder_core::{ChunkId, Error, NodeId, Result, hex};
+use larder_http::system::accept::next_connection;
+use larder_http::tls::self_signed::{self, OUTSIDE, own_address};
+use larder_http::tls::{FINGERPRINT, Tls};
 use larder_protocol::{ABSENT_CHUNK, CHUNK_ID_BYTES, FETCHED_MAX, WireListener, is_local};
 use larder_remote::{Flow, HttpOrigin, RateLimiter};
 use larder_sync::FindChunk;

@@ -4,11 +4,11 @@
 use super::certificates::trusted;
 use super::credentials::{RegisteredServer, exposed_error, is_exposed, server_of};
 use crate::config::options::PORT;
-use crate::http::proxy::public_url::is_this_machine;
-use crate::http::tls::FINGERPRINT;
 use http::Method;
 use http::uri::Authority;
 use larder_core::{Error, Result, hex};
+use larder_http::proxy::public_url::is_this_machine;
+use larder_http::tls::FINGERPRINT;
 use larder_remote::{ApiClient, Credentials, DistrustedCertificate};
 use serde::Deserialize;
 

@@ -5,11 +5,11 @@ use super::browser_log_in::{NewCredentials, register};
 use super::certificates::trusted;
 use super::credentials::{RegisteredServer, with_code};
 use super::found_server::{FoundServer, Trust};
-use crate::http::tls::FINGERPRINT;
 use http::{HeaderName, header};
 use larder_api::REPLACES;
 use larder_api::messages::{NewDevice, RegisteredDevice};
 use larder_core::{Error, Result};
+use larder_http::tls::FINGERPRINT;
 use larder_remote::{ApiClient, Credentials};
 use std::path::PathBuf;
 

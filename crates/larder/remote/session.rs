@@ -4,14 +4,15 @@ use super::address::RemoteAddress;
 use super::calls::{CallCounts, CountedOrigin};
 use super::credentials::RegisteredServer;
 use super::direct::{DirectParts, DirectServer};
-use crate::bandwidth::limit_table::LimitTable;
-use crate::bandwidth::limiter::{Limiter, LimiterStop};
-use crate::bandwidth::meter::BandwidthMeter;
-use crate::{actor, time};
+use crate::actor;
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::{
     Clock, Drive, DriveParts, DriveSettings, Fetch, FilteredCatalog, Placements, Worker, fetch,
 };
+use larder_http::bandwidth::limit_table::LimitTable;
+use larder_http::bandwidth::limiter::{Limiter, LimiterStop};
+use larder_http::bandwidth::meter::BandwidthMeter;
+use larder_http::system::clock::day;
 use larder_policy::{NetworkMode, Rate};
 use larder_protocol::{Origin, RulesRecord};
 use larder_remote::HttpOrigin;
@@ -118,9 +119,9 @@ impl RemoteSession {
             fetch.set_sending_times(Box::new(move || limiter.sends_again_at()));
         }
         let device = server.device.clone();
-        let label: Label = Box::new(move |at| format!("conflict from {device}, {}", time::day(at)));
+        let label: Label = Box::new(move |at| format!("conflict from {device}, {}", day(at)));
         let device = server.device.clone();
-        let recovered: Label = Box::new(move |at| format!("Recovered from {device}, {}", time::day(at)));
+        let recovered: Label = Box::new(move |at| format!("Recovered from {device}, {}", day(at)));
         let actor = actor::server();
         let parts = SyncParts { drive: drive.clone(), mirror: mirror.clone(), origin, actor };
         let follower = FeedFollower::start(parts.clone())?;

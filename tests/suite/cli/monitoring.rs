@@ -174,7 +174,7 @@ fn a_debug_log_names_the_request_of_each_line() {
         ("method=GET path=\"/dav/home/letter\"", 401),
     ] {
         // The id of the request comes first.
-        let line = format!(" {request}}}: larder::http::router: answered status={status}\n");
+        let line = format!(" {request}}}: larder_http::router: answered status={status}\n");
         assert!(log.contains(&line), "{line} is missing:\n{log}");
     }
     let command = "command{op=\"status\" path=\"missing\" user=";

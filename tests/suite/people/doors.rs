@@ -68,7 +68,7 @@ const OTHERS: [(&str, Row); 28] = [
     ("GET /metrics", [200; 9]),
 ];
 /// The code of all pages.
-const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/larder/http");
+const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/larder-http/src");
 /// The addresses that only a server with an OpenID provider has: `openid.rs` tests them.
 const OF_PROVIDER: [&str; 2] = ["PROVIDER_LOG_IN", "RETURN"];
 

@@ -1,5 +1,5 @@
-//! Finds the projects that a request names, before any of them is opened. `larder/http/dav_projects.rs` then
-//! looks for them among those that the user can see.
+//! Finds the projects that a request names, before any of them is opened. `larder-http/src/dav_projects.rs`
+//! then looks for them among those that the user can see.
 
 use super::below;
 use http::{HeaderValue, Request, Uri};

@@ -1,8 +1,6 @@
 //! `larder limit`: shows or changes bandwidth limits and the network mode. `control::limits` answers it, also
 //! without a running server.
 
-use crate::bandwidth::accounts::LimitedAccount;
-use crate::bandwidth::limit_table::LimitTexts;
 use crate::cli::context::CliContext;
 use crate::cli::output::{self, Fields};
 use crate::cli::{escape, progress, target};
@@ -10,6 +8,8 @@ use crate::control::limits::LimitsAnswer;
 use crate::control::protocol::ControlRequest;
 use clap::Args;
 use larder_core::{ErrorKind, Result};
+use larder_http::bandwidth::accounts::LimitedAccount;
+use larder_http::bandwidth::limit_table::LimitTexts;
 use larder_policy::NetworkMode;
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,6 +1,6 @@
 //! Archives of chosen files. An address has no room for thousands of paths, so a client sends them first, and
 //! gets a short address for the download. WebDAV makes the archive while it is sent: see
-//! `larder/http/archives.rs`.
+//! `larder-http/src/archives.rs`.
 
 use crate::failure::Failure;
 use crate::rest::call::ApiCall;

@@ -173,7 +173,7 @@ impl World {
         World { api, team, drive, clock, faults: Faults::default(), runtime }
     }
 
-    /// Authenticates a request as the `larder` command does.
+    /// Authenticates a request as `larder-http` does.
     fn authenticate(&self, authorization: Option<&str>) -> Result<Caller, AuthError> {
         let (scheme, credentials) =
             authorization.and_then(|a| a.split_once(' ')).ok_or(AuthError::Unknown)?;

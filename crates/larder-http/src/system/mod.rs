@@ -1,0 +1,26 @@
+//! What the server takes from the operating system: connections, time and random bytes.
+
+pub mod accept;
+pub mod clock;
+
+/// A source of unpredictable bytes. The program passes it in.
+#[derive(Clone, Copy)]
+pub struct Random(pub fn(&mut [u8]));
+
+impl Random {
+    /// Returns a random array.
+    pub fn array<const N: usize>(self) -> [u8; N] {
+        let mut bytes = [0; N];
+        self.0(&mut bytes);
+        bytes
+    }
+}
+
+#[cfg(test)]
+/// Fills `bytes` with others at each call.
+pub fn counted(bytes: &mut [u8]) {
+    use std::sync::atomic::{AtomicU64, Ordering};
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(bytes);
+}
