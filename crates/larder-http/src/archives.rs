@@ -10,7 +10,7 @@ use larder_dav::RequestedArchive;
 const ZIP: &str = "zip";
 
 /// Turns a request for a folder or for chosen files into one of WebDAV. Returns false for any other request.
-pub fn turn<B>(request: &mut Request<B>, api: &Api) -> bool {
+pub(crate) fn turn<B>(request: &mut Request<B>, api: &Api) -> bool {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let Some((address, archive)) = requested(request.uri(), |id| api.archive(id)).filter(|_| is_read) else {
         return false;

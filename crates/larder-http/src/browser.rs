@@ -23,7 +23,7 @@ const READING: [&str; 7] = ["GET", "HEAD", "OPTIONS", "PROPFIND", "REPORT", "SEA
 /// Headers § 2.3.
 const FETCH_SITE: &str = "sec-fetch-site";
 /// Header with which a page shows that it belongs to this server.
-pub const CSRF_TOKEN: &str = "x-csrf-token";
+pub(crate) const CSRF_TOKEN: &str = "x-csrf-token";
 /// Header in which a browser says how the request came about: `navigate` if the user opens the address.
 /// Source: the same, § 2.2.
 const FETCH_MODE: &str = "sec-fetch-mode";
@@ -57,12 +57,12 @@ pub struct RequestGuard {
 impl RequestGuard {
     /// Returns the address that a connection counts towards, or `None` for a trusted proxy, which brings many
     /// clients.
-    pub fn counted_address(&self, peer: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn counted_address(&self, peer: IpAddr) -> Option<IpAddr> {
         (!self.proxies.contain(peer)).then_some(peer)
     }
 
     /// Returns the client of a request that came from `peer`, and removes the base path from its URLs.
-    pub fn receive<B>(&self, request: &mut Request<B>, peer: IpAddr) -> Client {
+    pub(crate) fn receive<B>(&self, request: &mut Request<B>, peer: IpAddr) -> Client {
         let mut client = self.proxies.client(peer, request.headers());
         // A request of a local client has no such header.
         let may_be_forwarded = !client.is_proxied() && !client.is_local;
@@ -103,7 +103,7 @@ impl RequestGuard {
     }
 
     /// Returns true if no one on the way could read the request of a client.
-    pub fn is_secure(&self, client: Client, headers: &HeaderMap) -> bool {
+    pub(crate) fn is_secure(&self, client: Client, headers: &HeaderMap) -> bool {
         let is_public = || self.hosts.public_url.as_ref().is_some_and(PublicUrl::is_https);
         let is_https = || forwarded::is_https(headers, client.proxies).unwrap_or_else(is_public);
         self.has_tls || (client.is_proxied() && is_https())
@@ -111,7 +111,7 @@ impl RequestGuard {
 
     /// Returns the URL of this server without a slash at its end: the public one, or else the one that the
     /// client of a request uses.
-    pub fn url<B>(&self, request: &Request<B>, client: Client) -> String {
+    pub(crate) fn url<B>(&self, request: &Request<B>, client: Client) -> String {
         if let Some(url) = &self.hosts.public_url {
             return url.to_string();
         }
@@ -127,16 +127,16 @@ impl RequestGuard {
 }
 
 /// Status and text of a refusal.
-pub type Objection = (StatusCode, &'static str);
+pub(crate) type Objection = (StatusCode, &'static str);
 
 /// Returns true if requests with this method change nothing.
-pub fn is_reading(method: &Method) -> bool {
+pub(crate) fn is_reading(method: &Method) -> bool {
     READING.contains(&method.as_str())
 }
 
 /// Returns true if a page sent the request, for example by a script, and not its user. Over HTTP, browsers do
 /// not say that, but only scripts send a CSRF token.
-pub fn is_of_page(headers: &HeaderMap) -> bool {
+pub(crate) fn is_of_page(headers: &HeaderMap) -> bool {
     let mode = headers.get(FETCH_MODE);
     mode.is_some_and(|mode| mode != "navigate") || headers.contains_key(CSRF_TOKEN)
 }
@@ -146,7 +146,7 @@ pub fn is_of_page(headers: &HeaderMap) -> bool {
 ///
 /// # Errors
 /// The answer to send.
-pub fn check<B>(request: &Request<B>, proxies: usize, hosts: &Hosts) -> Result<(), Objection> {
+pub(crate) fn check<B>(request: &Request<B>, proxies: usize, hosts: &Hosts) -> Result<(), Objection> {
     let headers = request.headers();
     let is_proxied = proxies > 0;
     let changes = !is_reading(request.method()) || headers.contains_key(header::UPGRADE);
@@ -170,7 +170,7 @@ pub fn check<B>(request: &Request<B>, proxies: usize, hosts: &Hosts) -> Result<(
 
 /// Returns the answer to a request that [`check`] has refused. In the API, it is a problem like all errors
 /// there.
-pub fn refusal(objection: Objection, is_of_api: bool) -> Response {
+pub(crate) fn refusal(objection: Objection, is_of_api: bool) -> Response {
     let (status, why) = objection;
     if !is_of_api {
         return (status, format!("{why}\n")).into_response();
@@ -217,7 +217,7 @@ fn names_an_address<B>(request: &Request<B>) -> bool {
 }
 
 /// Returns the host that the client requested. Trusted proxies may forward it in a header.
-pub fn host<B>(request: &Request<B>, proxies: usize) -> Option<Authority> {
+pub(crate) fn host<B>(request: &Request<B>, proxies: usize) -> Option<Authority> {
     let headers = request.headers();
     let forwarded = if proxies > 0 { forwarded::host(headers, proxies) } else { None };
     let forwarded = forwarded.and_then(|host| host.parse().ok());
@@ -237,7 +237,7 @@ fn is_foreign(headers: &HeaderMap, hosts: [Option<&Authority>; 2]) -> bool {
 }
 
 /// Adds security headers to an answer that is not a user's file. Headers that are already set stay.
-pub fn harden(headers: &mut HeaderMap) {
+pub(crate) fn harden(headers: &mut HeaderMap) {
     for (name, value) in [
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (header::CONTENT_SECURITY_POLICY, POLICY),

@@ -53,7 +53,7 @@ enum CloseReason {
     Shutdown,
 }
 
-pub struct Connection {
+pub(crate) struct Connection {
     /// Address of the client, or of a proxy.
     pub peer: SocketAddr,
     /// Answers the requests.
@@ -69,7 +69,7 @@ pub struct Connection {
 
 impl Connection {
     /// Serves requests until the client disconnects or the connection has to close.
-    pub async fn accept(self, socket: TcpStream, tls: Option<TlsAcceptor>) {
+    pub(crate) async fn accept(self, socket: TcpStream, tls: Option<TlsAcceptor>) {
         if let Err(error) = socket.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }

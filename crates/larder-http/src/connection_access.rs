@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// The access of the client of one connection.
-pub struct ConnectionAccess {
+pub(crate) struct ConnectionAccess {
     team: Arc<Team>,
     last: Mutex<LastClient>,
     /// Notified if something changed while the client was authenticated.
@@ -29,25 +29,25 @@ struct LastClient {
 
 impl ConnectionAccess {
     /// Creates the access of a connection on which no user has logged in yet.
-    pub fn new(team: &Arc<Team>) -> Self {
+    pub(crate) fn new(team: &Arc<Team>) -> Self {
         Self { team: team.clone(), last: Mutex::default(), outdated: Notify::new() }
     }
 
     /// Prepares for the client of a request, which has this address. Call it before the client is
     /// authenticated.
-    pub fn begin(&self, address: IpAddr) {
+    pub(crate) fn begin(&self, address: IpAddr) {
         let version = self.team.records().access_version();
         *self.last.lock() = LastClient { check: None, address: Some(address), version };
     }
 
     /// Returns the address of the client if it is not authenticated.
-    pub fn stranger(&self) -> Option<IpAddr> {
+    pub(crate) fn stranger(&self) -> Option<IpAddr> {
         let last = self.last.lock();
         last.address.filter(|_| last.check.is_none())
     }
 
     /// Makes the connection depend on `check`, which holds while the client has access.
-    pub fn depend_on(&self, check: AccountCheck) {
+    pub(crate) fn depend_on(&self, check: AccountCheck) {
         let mut last = self.last.lock();
         last.check = Some(check);
         if self.team.records().access_version() != last.version {
@@ -56,14 +56,14 @@ impl ConnectionAccess {
     }
 
     /// Makes the connection depend on the credentials of `caller`.
-    pub fn depend_on_caller(&self, caller: &Caller) {
+    pub(crate) fn depend_on_caller(&self, caller: &Caller) {
         let team = self.team.clone();
         let caller = caller.clone();
         self.depend_on(AccountCheck::new(move || team.is_current(&caller)));
     }
 
     /// Returns once the client has lost access. Changes count from this call on, also before the first poll.
-    pub fn lost(&self) -> impl Future<Output = ()> + Send + '_ {
+    pub(crate) fn lost(&self) -> impl Future<Output = ()> + Send + '_ {
         let mut changes = self.team.records().access_changes();
         async move {
             loop {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The account of one connection, which is known once a request has authenticated.
-pub struct ConnectionAccount {
+pub(crate) struct ConnectionAccount {
     accounts: Arc<AccountTree>,
     state: Mutex<AccountState>,
     /// Incremented with each change of the account.
@@ -33,7 +33,11 @@ struct AccountState {
 
 impl ConnectionAccount {
     /// Creates the account of the connection in `slot`, on which no user has logged in yet.
-    pub fn new(accounts: &Arc<AccountTree>, slot: Arc<ConnectionSlot>, access: ConnectionAccess) -> Self {
+    pub(crate) fn new(
+        accounts: &Arc<AccountTree>,
+        slot: Arc<ConnectionSlot>,
+        access: ConnectionAccess,
+    ) -> Self {
         let state = AccountState {
             who: None,
             user: None,
@@ -48,7 +52,7 @@ impl ConnectionAccount {
     ///
     /// # Errors
     /// `Busy` if the user has too many connections.
-    pub fn charge_to(&self, user: &str, device: Option<&str>) -> Result<(), Refusal> {
+    pub(crate) fn charge_to(&self, user: &str, device: Option<&str>) -> Result<(), Refusal> {
         let mut state = self.state.lock();
         if state.who.as_ref().is_some_and(|(of, by)| of == user && by.as_deref() == device) {
             return Ok(());
@@ -69,13 +73,13 @@ impl ConnectionAccount {
     }
 
     /// Returns true if an event may be due because a client at `address` has sent the password of the user.
-    pub fn is_password_event_due(&self, address: Option<IpAddr>) -> bool {
+    pub(crate) fn is_password_event_due(&self, address: Option<IpAddr>) -> bool {
         self.state.lock().password_use.is_due(address, tick())
     }
 
     /// Marks the connection as idle while a client without a login sends the rest of its request. Returns
     /// `None` for other clients, and false if too many such requests come from the same address.
-    pub fn wait_for_stranger(&self) -> Option<bool> {
+    pub(crate) fn wait_for_stranger(&self) -> Option<bool> {
         let address = self.access.stranger()?;
         // Behind a proxy, another client may have logged in on this connection before.
         self.state.lock().who = None;
@@ -83,12 +87,12 @@ impl ConnectionAccount {
     }
 
     /// Marks the connection as busy again, because the whole request has arrived.
-    pub fn end_wait(&self) {
+    pub(crate) fn end_wait(&self) {
         self.slot.busy();
     }
 
     /// Waits for `delay`. Meanwhile the connection counts as idle, so it may be closed for a new one.
-    pub async fn idle_during<T>(&self, delay: impl Future<Output = T>) -> T {
+    pub(crate) async fn idle_during<T>(&self, delay: impl Future<Output = T>) -> T {
         self.slot.idle();
         let done = delay.await;
         self.slot.busy();
@@ -96,7 +100,7 @@ impl ConnectionAccount {
     }
 
     /// Returns the limits that apply, if the account changed since version `seen`, and updates `seen`.
-    pub fn changed(&self, seen: &mut usize) -> Option<Arc<LimitPair>> {
+    pub(crate) fn changed(&self, seen: &mut usize) -> Option<Arc<LimitPair>> {
         let version = self.version.load(Ordering::Acquire);
         (std::mem::replace(seen, version) != version).then(|| self.state.lock().limits.clone())
     }

@@ -33,7 +33,7 @@ struct SourceLimits {
 }
 
 /// All connections of the server.
-pub struct ConnectionPool {
+pub(crate) struct ConnectionPool {
     max: usize,
     /// Maximum number of WebSockets that take no place of other connections.
     sockets_max: usize,
@@ -71,7 +71,7 @@ type IdleSince = Arc<AtomicU64>;
 const BUSY: u64 = u64::MAX;
 
 /// The slot of one connection. Dropping it frees the slot.
-pub struct ConnectionSlot {
+pub(crate) struct ConnectionSlot {
     pool: Arc<ConnectionPool>,
     id: u64,
     idle: IdleSince,
@@ -80,13 +80,13 @@ pub struct ConnectionSlot {
 
 impl ConnectionPool {
     /// Allows at most `max` connections, and `sockets_max` WebSockets besides them.
-    pub fn new(max: usize, sockets_max: usize) -> Arc<Self> {
+    pub(crate) fn new(max: usize, sockets_max: usize) -> Arc<Self> {
         Arc::new(Self { max, sockets_max, turn: AtomicU64::new(0), state: Mutex::default() })
     }
 
     /// Returns a slot for a new connection from `address`, or `None` if all others are busy. Without an
     /// address, the limits per address do not apply: a trusted proxy brings many clients.
-    pub fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Option<ConnectionSlot> {
+    pub(crate) fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Option<ConnectionSlot> {
         let address = address.map(network);
         let mut state = self.state.lock();
         if state.closing >= CLOSING_MAX {
@@ -170,23 +170,23 @@ impl PooledConnections {
 
 impl ConnectionSlot {
     /// Returns once this connection must close.
-    pub async fn close_requested(&self) {
+    pub(crate) async fn close_requested(&self) {
         self.close.notified().await;
     }
 
     /// Marks the connection as busy, because a request has begun.
-    pub fn busy(&self) {
+    pub(crate) fn busy(&self) {
         self.idle.store(BUSY, Ordering::Release);
     }
 
     /// Marks the connection as idle, because the request is answered.
-    pub fn idle(&self) {
+    pub(crate) fn idle(&self) {
         self.idle.store(self.pool.next_turn(), Ordering::Release);
     }
 
     /// Marks the connection as idle while a client without a login sends the rest of its request, and counts
     /// it towards that client. Returns false if the client has too many connections.
-    pub fn wait_for_stranger(&self, client: IpAddr) -> bool {
+    pub(crate) fn wait_for_stranger(&self, client: IpAddr) -> bool {
         let client = network(client);
         let mut state = self.pool.state.lock();
         let is_counted =
@@ -203,7 +203,7 @@ impl ConnectionSlot {
     }
 
     /// Marks the connection as busy until it closes, because it no longer carries requests.
-    pub fn keep(&self) {
+    pub(crate) fn keep(&self) {
         let mut state = self.pool.state.lock();
         let has_room = state.sockets < self.pool.sockets_max;
         let Some(connection) = state.connections.get_mut(&self.id) else { return };
@@ -214,13 +214,13 @@ impl ConnectionSlot {
     }
 
     /// Returns true while a request is being answered.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.idle.load(Ordering::Acquire) == BUSY
     }
 
     /// Counts the connection towards `user`, who logged in on it. Returns false if the user already has a
     /// quarter of all connections and all of them are busy.
-    pub fn belongs_to(&self, user: &str) -> bool {
+    pub(crate) fn belongs_to(&self, user: &str) -> bool {
         let mut state = self.pool.state.lock();
         let is_own = |connection: &ConnectionState| {
             connection.user.as_deref() == Some(user) && !connection.is_closing && !connection.is_socket

@@ -18,7 +18,9 @@ const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 pub struct HttpCounts {
     /// Bytes received from clients, including HTTP headers and TLS.
     pub received_bytes: AtomicU64,
+    /// Bytes sent to clients, counted in the same way.
     pub sent_bytes: AtomicU64,
+    /// Connections that are open.
     pub connections: AtomicU64,
     /// Connections that were closed because there were too many.
     pub refused: AtomicU64,
@@ -39,7 +41,7 @@ pub struct MethodCounts {
 
 impl HttpCounts {
     /// Counts a request that was answered with `status`. `took` is the time until the head of the answer.
-    pub fn answered(&self, method: &str, status: u16, took: Duration) {
+    pub(crate) fn answered(&self, method: &str, status: u16, took: Duration) {
         let method = METHODS.iter().position(|known| *known == method).unwrap_or(METHODS.len() - 1);
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         self.methods[method].classes[class].fetch_add(1, Ordering::Relaxed);

@@ -27,7 +27,7 @@ pub struct DavProjects {
 }
 
 /// The service for a request, with its caller.
-pub struct DavAnswerer {
+pub(crate) struct DavAnswerer {
     /// The service, with the projects that the request names.
     pub service: DavService,
     pub user: User,
@@ -43,17 +43,21 @@ impl DavProjects {
     }
 
     /// Returns `service` for a client of Nextcloud, which uses addresses below `prefix`.
-    pub fn for_nextcloud(&self, service: &DavService, prefix: &str) -> DavService {
+    pub(crate) fn for_nextcloud(&self, service: &DavService, prefix: &str) -> DavService {
         service.for_nextcloud(prefix.to_owned(), &self.fingerprint)
     }
 
     /// Returns the projects that a request of such a client names.
-    pub fn named_below<'a, B>(&self, request: &'a http::Request<B>, prefix: &str) -> NamedProjects<'a> {
+    pub(crate) fn named_below<'a, B>(
+        &self,
+        request: &'a http::Request<B>,
+        prefix: &str,
+    ) -> NamedProjects<'a> {
         self.for_nextcloud(&self.home, prefix).named(request)
     }
 
     /// Returns the projects that `request` names.
-    pub fn named<'a, B>(&self, request: &'a http::Request<B>) -> NamedProjects<'a> {
+    pub(crate) fn named<'a, B>(&self, request: &'a http::Request<B>) -> NamedProjects<'a> {
         self.home.named(request)
     }
 
@@ -61,7 +65,7 @@ impl DavProjects {
     ///
     /// # Errors
     /// `NotFound` for a project that the caller cannot see, whether it exists or not; errors of the store.
-    pub async fn answerer(&self, caller: Caller, named: NamedProjects<'_>) -> Result<DavAnswerer> {
+    pub(crate) async fn answerer(&self, caller: Caller, named: NamedProjects<'_>) -> Result<DavAnswerer> {
         let NamedProjects { place, target, is_change, changes_source } = named;
         let name = match place {
             NamedPlace::Project(name) => name,
@@ -111,7 +115,12 @@ impl DavProjects {
     ///
     /// # Errors
     /// `NotFound` if no project that the caller can see has the file; errors of the store.
-    pub async fn history(&self, caller: Caller, place: HistoryPlace, is_change: bool) -> Result<DavAnswerer> {
+    pub(crate) async fn history(
+        &self,
+        caller: Caller,
+        place: HistoryPlace,
+        is_change: bool,
+    ) -> Result<DavAnswerer> {
         let mut projects = self.api.enter_all(&caller).await?;
         let concerned = move |team: &Team, caller: &Caller| {
             if let Some(id) = place.file_id() {
@@ -206,7 +215,7 @@ fn user_of(caller: &Caller, role: Role) -> User {
 
 /// Returns the number that is added to the ids of a project's nodes to get ids that are unique on this
 /// server. It does not reveal how many projects there are.
-pub fn first_id(project: &ProjectHandle) -> u64 {
+pub(crate) fn first_id(project: &ProjectHandle) -> u64 {
     if project.number == ProjectNumber::HOME {
         return 0;
     }

@@ -22,7 +22,7 @@ const TO_META: HeaderValue = HeaderValue::from_static("?meta");
 
 /// Turns a request for the content of a file into one of WebDAV. Returns false for any other request, and for
 /// one with wrong parameters, which the REST API then refuses.
-pub fn turn<B>(request: &mut Request<B>) -> bool {
+pub(crate) fn turn<B>(request: &mut Request<B>) -> bool {
     let Some(address) = dav_address(request) else { return false };
     let Ok(state) = requested_state(request.uri()) else { return false };
     if let Some(state) = state {
@@ -57,7 +57,7 @@ fn accepts_json(headers: &HeaderMap) -> bool {
 
 /// Adapts an answer of WebDAV. An error becomes a problem, as everywhere in the REST API. A folder has no
 /// content, so its answer leads to the description.
-pub fn adapted(response: Response) -> Response {
+pub(crate) fn adapted(response: Response) -> Response {
     let status = response.status();
     if status.is_client_error() || status.is_server_error() {
         return problem(response);

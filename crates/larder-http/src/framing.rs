@@ -8,11 +8,11 @@
 use memchr::memchr;
 
 /// Maximum size of a head. hyper refuses longer ones before they end.
-pub const HEAD_MAX_BYTES: usize = 64 << 10;
+pub(crate) const HEAD_MAX_BYTES: usize = 64 << 10;
 
 /// Follows the messages of one connection.
 #[derive(Default)]
-pub struct Framing {
+pub(crate) struct Framing {
     state: MessagePart,
     head: Vec<u8>,
 }
@@ -34,12 +34,12 @@ enum MessagePart {
 
 impl Framing {
     /// Returns true in the middle of a body.
-    pub fn inside_body(&self) -> bool {
+    pub(crate) fn inside_body(&self) -> bool {
         self.state != MessagePart::Head
     }
 
     /// Returns true if no message has begun that is not complete.
-    pub fn between_messages(&self) -> bool {
+    pub(crate) fn between_messages(&self) -> bool {
         self.state == MessagePart::Head && self.head.is_empty()
     }
 
@@ -48,7 +48,7 @@ impl Framing {
     /// # Errors
     /// If a message is refused: the number of bytes before the offending one. `feed` must not be called
     /// again.
-    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), usize> {
+    pub(crate) fn feed(&mut self, bytes: &[u8]) -> Result<(), usize> {
         let mut at = 0;
         while at < bytes.len() {
             match self.state {

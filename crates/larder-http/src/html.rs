@@ -12,7 +12,7 @@ const FORM_MAX_BYTES: usize = 8 << 10;
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 
 /// Returns a page. Text in `content` that is not its own must be [`escaped`].
-pub fn page(status: StatusCode, content: &str) -> Response {
+pub(crate) fn page(status: StatusCode, content: &str) -> Response {
     let headers = [
         (header::CONTENT_TYPE, HTML),
         (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
@@ -27,28 +27,28 @@ pub fn page(status: StatusCode, content: &str) -> Response {
 }
 
 /// Escapes text for a page, also for an attribute in double quotes.
-pub fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 /// A form that a page has sent. Source: WHATWG URL § 5, application/x-www-form-urlencoded.
-pub struct SentForm(String);
+pub(crate) struct SentForm(String);
 
 impl SentForm {
     /// Reads a form from the body of a request. Returns `None` for one that is too long or incomplete.
-    pub async fn of(body: Body) -> Option<Self> {
+    pub(crate) async fn of(body: Body) -> Option<Self> {
         let form = to_bytes(body, FORM_MAX_BYTES).await.ok()?;
         Some(Self(String::from_utf8_lossy(&form).into_owned()))
     }
 
     /// Returns the value of a field, or `None` if the form has none with this name.
-    pub fn field(&self, name: &str) -> Option<String> {
+    pub(crate) fn field(&self, name: &str) -> Option<String> {
         field(&self.0, name)
     }
 }
 
 /// Returns the value of a field in a form, or in the query of a URL, which has the same encoding.
-pub fn field(form: &str, name: &str) -> Option<String> {
+pub(crate) fn field(form: &str, name: &str) -> Option<String> {
     let value = form.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
     String::from_utf8(bytes_of(&value.replace('+', " ")).ok()?).ok()
 }

@@ -17,30 +17,32 @@
 //!
 //! This crate reads no settings and no environment: the program assembles its parts.
 
-pub mod archives;
+#![warn(unreachable_pub)]
+
+mod archives;
 pub mod auth;
 pub mod bandwidth;
 pub mod browser;
-pub mod connection;
-pub mod connection_access;
-pub mod connection_account;
-pub mod connection_pool;
+mod connection;
+mod connection_access;
+mod connection_account;
+mod connection_pool;
 pub mod counts;
 pub mod dav_projects;
-pub mod file_content;
-pub mod framing;
-pub mod html;
+mod file_content;
+mod framing;
+mod html;
 pub mod invite_page;
 pub mod listener;
 pub mod nextcloud;
 pub mod openid;
 pub mod pages;
 pub mod proxy;
-pub mod request_body;
+mod request_body;
 pub mod router;
 pub mod shares;
-pub mod stream;
+mod stream;
 pub mod system;
 pub mod tls;
-pub mod watched_socket;
-pub mod web_client;
+mod watched_socket;
+mod web_client;

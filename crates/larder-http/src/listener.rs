@@ -32,6 +32,7 @@ const DRAIN: Duration = Duration::from_secs(10);
 
 /// A listening socket, and what serves its connections.
 pub struct HttpListener {
+    /// The socket.
     pub listener: TcpListener,
     /// Certificate and key, for TLS.
     pub tls: Option<Arc<Tls>>,
@@ -39,6 +40,7 @@ pub struct HttpListener {
     pub web: Web,
     /// Accounts that transferred bytes are charged to.
     pub accounts: Arc<AccountTree>,
+    /// Counts connections and bytes.
     pub counts: Arc<HttpCounts>,
 }
 

@@ -30,6 +30,7 @@ const ALLOWED: &str = "GET, HEAD, OPTIONS, PROPFIND";
 /// Returns the text of `/metrics`. Its argument is `None` if the disk does not answer.
 pub type MetricsText = Arc<dyn Fn(Option<Usage>) -> String + Send + Sync>;
 
+/// What the pages of the server itself need: its health and its metrics.
 #[derive(Clone)]
 pub struct PagesState {
     auth: Arc<Auth>,

@@ -27,7 +27,7 @@ const READ_MAX: Duration = Duration::from_secs(2);
 const STRANGER_MAX: Duration = Duration::from_secs(5);
 
 /// The body of a request. If it is dropped before its end, [`UnreadBody`] gets the rest.
-pub struct RequestBody {
+pub(crate) struct RequestBody {
     /// `None` after the end, and after an error.
     body: Option<Incoming>,
     /// True once a part was requested. A client that waits for 100 Continue sends it only then.
@@ -50,10 +50,10 @@ enum BodyWait {
 
 /// Receives the rest of a request's body that a service does not read.
 #[derive(Clone, Default)]
-pub struct UnreadBody(Arc<Mutex<Option<Rest>>>);
+pub(crate) struct UnreadBody(Arc<Mutex<Option<Rest>>>);
 
 /// The unread rest of a request's body.
-pub struct Rest {
+pub(crate) struct Rest {
     body: Incoming,
     /// True if the client sends it without being asked.
     is_requested: bool,
@@ -61,7 +61,7 @@ pub struct Rest {
 
 /// Separates the body of a request, so that its rest can be read once the request is answered. Returns `None`
 /// for a request without a body.
-pub fn separate(
+pub(crate) fn separate(
     request: Request<Incoming>,
     account: &Arc<ConnectionAccount>,
 ) -> (Request<RequestBody>, Option<UnreadBody>) {
@@ -84,7 +84,7 @@ fn waits(headers: &HeaderMap) -> bool {
 
 impl UnreadBody {
     /// Returns the rest, or `None` if the body was read to its end.
-    pub fn rest(&self) -> Option<Rest> {
+    pub(crate) fn rest(&self) -> Option<Rest> {
         self.0.lock().take()
     }
 }
@@ -92,7 +92,7 @@ impl UnreadBody {
 impl Rest {
     /// Reads the rest and drops it. Returns false if the connection must close after the answer, because the
     /// rest is too long, takes too long, or will not be sent.
-    pub async fn read(self) -> bool {
+    pub(crate) async fn read(self) -> bool {
         let Self { mut body, is_requested } = self;
         if !is_requested || body.size_hint().lower() > READ_MAX_BYTES {
             return false;

@@ -15,7 +15,7 @@ use super::nextcloud::address::{AddressTarget, FilesBelow};
 use super::nextcloud::uploads::Uploads;
 use super::nextcloud::{previews, tus};
 use super::proxy::Client;
-use super::proxy::base_path::BasePath;
+use super::proxy::base_path::{BasePath, is_below};
 use super::proxy::request_client::{REQUEST_ID, described, new_request_id};
 use super::request_body::RequestBody;
 use super::shares::{self, Shares};
@@ -44,21 +44,27 @@ const LOG_IN: &str = "/api/auth/login";
 
 /// All services of the HTTP server.
 pub struct Web {
+    /// Finds the senders of requests.
     pub auth: Arc<Auth>,
+    /// Limits the requests of each user.
     pub rates: RequestRates,
+    /// WebDAV.
     pub dav: DavProjects,
+    /// The device protocol and the REST API.
     pub api: Api,
+    /// The pages of share links.
     pub shares: Shares,
     /// All other pages.
     pub pages: Router,
     /// Checks that apply to every request.
     pub guard: Arc<RequestGuard>,
+    /// Counts the requests.
     pub counts: Arc<HttpCounts>,
 }
 
 impl Web {
     /// Answers a request that came from `peer`. Its bytes are charged to the user who sent it.
-    pub async fn answer(
+    pub(crate) async fn answer(
         &self,
         mut request: Request<RequestBody>,
         peer: IpAddr,
@@ -389,8 +395,4 @@ impl Web {
         self.note(refusal, address);
         refused(refusal)
     }
-}
-
-fn is_below(path: &str, top: &str) -> bool {
-    path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -40,7 +40,7 @@ const LINGER_BYTES: usize = 16 << 10;
 const POISON: &[u8] = b"\0\r\n\r\n";
 
 /// Keeps the slot of a connection until its socket is closed, and counts the connection.
-pub struct OpenSocket {
+pub(crate) struct OpenSocket {
     counts: Arc<HttpCounts>,
     /// True once the connection no longer carries HTTP.
     upgraded: AtomicBool,
@@ -53,7 +53,7 @@ pub struct OpenSocket {
 
 impl OpenSocket {
     /// Counts a connection that took `slot`.
-    pub fn new(slot: Arc<ConnectionSlot>, counts: Arc<HttpCounts>) -> Self {
+    pub(crate) fn new(slot: Arc<ConnectionSlot>, counts: Arc<HttpCounts>) -> Self {
         counts.connections.fetch_add(1, Ordering::Relaxed);
         Self {
             counts,
@@ -65,17 +65,17 @@ impl OpenSocket {
     }
 
     /// Marks the end of HTTP on this connection, so that the framing is no longer checked.
-    pub fn upgrade(&self) {
+    pub(crate) fn upgrade(&self) {
         self.upgraded.store(true, Ordering::Release);
     }
 
     /// Returns true while the peer has not accepted all that was written.
-    pub fn is_writing(&self) -> bool {
+    pub(crate) fn is_writing(&self) -> bool {
         self.writing.load(Ordering::Relaxed)
     }
 
     /// Returns true while the body of a message has not arrived as a whole.
-    pub fn is_receiving(&self) -> bool {
+    pub(crate) fn is_receiving(&self) -> bool {
         self.receiving.load(Ordering::Relaxed)
     }
 }
@@ -87,7 +87,7 @@ impl Drop for OpenSocket {
 }
 
 /// A connection with limits and checks.
-pub struct LimitedStream<S> {
+pub(crate) struct LimitedStream<S> {
     inner: S,
     account: Arc<ConnectionAccount>,
     /// Version of the account that `up` and `down` belong to.
@@ -118,7 +118,7 @@ enum CloseStep {
 
 impl<S> LimitedStream<S> {
     /// Wraps `inner`, which carries HTTP/1 until [`OpenSocket::upgrade`] is called.
-    pub fn new(inner: S, account: Arc<ConnectionAccount>, socket: Arc<OpenSocket>) -> Self {
+    pub(crate) fn new(inner: S, account: Arc<ConnectionAccount>, socket: Arc<OpenSocket>) -> Self {
         let mut account_version = 0;
         let limits =
             account.changed(&mut account_version).expect("the first call returns the current limits");

@@ -24,7 +24,7 @@ const CHECK: Duration = Duration::from_millis(100);
 const START: &[u8] = b"HTTP/1.";
 
 /// A stream over a TCP connection.
-pub trait Transport: AsyncRead + AsyncWrite + Unpin {
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin {
     /// Returns the TCP connection.
     fn tcp(&self) -> &TcpStream;
 }
@@ -43,24 +43,24 @@ impl Transport for TlsStream<TcpStream> {
 
 /// True while the client of a connection waits for an answer. Clones share the state.
 #[derive(Clone, Default)]
-pub struct AnswerWait(Arc<AtomicBool>);
+pub(crate) struct AnswerWait(Arc<AtomicBool>);
 
 impl AnswerWait {
     /// Marks the client as waiting until the result is dropped. A function that awaits the answer would make
     /// the future of each request twice as large, and hyper moves that.
-    pub fn begin(&self) -> WaitingClient<'_> {
+    pub(crate) fn begin(&self) -> WaitingClient<'_> {
         self.0.store(true, Ordering::Relaxed);
         WaitingClient(&self.0)
     }
 
     /// Returns true while the client waits.
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// A client that waits for an answer until this is dropped.
-pub struct WaitingClient<'a>(&'a AtomicBool);
+pub(crate) struct WaitingClient<'a>(&'a AtomicBool);
 
 impl Drop for WaitingClient<'_> {
     fn drop(&mut self) {
@@ -69,7 +69,7 @@ impl Drop for WaitingClient<'_> {
 }
 
 /// A connection that fails if its client leaves while it waits for an answer.
-pub struct WatchedSocket<S> {
+pub(crate) struct WatchedSocket<S> {
     inner: S,
     wait: AnswerWait,
     checks: Interval,
@@ -81,7 +81,7 @@ pub struct WatchedSocket<S> {
 
 impl<S: Transport> WatchedSocket<S> {
     /// Watches `inner` during each `wait`. Must be called within a tokio runtime.
-    pub fn new(inner: S, wait: AnswerWait) -> Self {
+    pub(crate) fn new(inner: S, wait: AnswerWait) -> Self {
         let mut checks = tokio::time::interval(CHECK);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self { inner, wait, checks, silent_checks: 0, early_bytes: 0 }

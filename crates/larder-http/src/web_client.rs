@@ -26,7 +26,7 @@ const AGENT: HeaderValue = HeaderValue::from_static("larder");
 
 /// Sends requests to a web server, and to those that it names.
 #[derive(Clone)]
-pub struct WebClient {
+pub(crate) struct WebClient {
     /// The host of the server, with its port.
     server: Authority,
     /// True if the server uses plain HTTP, because it is on this machine.
@@ -60,7 +60,7 @@ impl WebClient {
     ///
     /// # Errors
     /// `Invalid` for a URL without a host, and for invalid certificates.
-    pub fn new(url: &str, trusted: Vec<TrustAnchor>, limit: Duration) -> Result<Self> {
+    pub(crate) fn new(url: &str, trusted: Vec<TrustAnchor>, limit: Duration) -> Result<Self> {
         let uri: Option<Uri> = url.parse().ok();
         let server = uri.and_then(|uri| uri.into_parts().authority).ok_or_else(|| no_host(url))?;
         let tls = TlsConnector::from(Arc::new(larder_remote::tls_config(trusted)?));
@@ -72,7 +72,7 @@ impl WebClient {
     /// # Errors
     /// `Denied` for an address to which the server must not lead; `Unavailable` if there is no answer of at
     /// most 256 KiB in time.
-    pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
+    pub(crate) async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
         let answered = tokio::time::timeout(self.limit, self.exchange(request)).await;
         answered.unwrap_or_else(|_| Err(Error::unavailable(format!("{} does not answer", self.server))))
     }

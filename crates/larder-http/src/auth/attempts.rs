@@ -60,7 +60,7 @@ impl BucketKey for Key {
 
 /// Counts attempts.
 #[derive(Default)]
-pub struct Attempts {
+pub(crate) struct Attempts {
     buckets: Buckets<Key>,
     /// Addresses, with the users who have logged in from there.
     known_logins: HashSet<(IpAddr, String)>,
@@ -71,7 +71,7 @@ pub struct Attempts {
 /// An attempt that was counted.
 #[derive(Debug)]
 #[must_use = "return the attempt if the password is correct"]
-pub struct Attempt {
+pub(crate) struct Attempt {
     address: IpAddr,
     user: String,
     /// True if the user has logged in from this address before.
@@ -82,7 +82,7 @@ pub struct Attempt {
 impl Attempt {
     /// Returns the name of the queue in which it waits: the site and the user. So the log-ins of a user wait
     /// only for attempts from the same site.
-    pub fn queue(&self) -> String {
+    pub(crate) fn queue(&self) -> String {
         format!("{} {}", site(self.address), self.user)
     }
 }
@@ -92,7 +92,7 @@ impl Attempts {
     ///
     /// # Errors
     /// The time to wait before the next attempt; nothing was counted.
-    pub fn take(&mut self, address: IpAddr, user: &str, now: Tick) -> Result<Attempt, Duration> {
+    pub(crate) fn take(&mut self, address: IpAddr, user: &str, now: Tick) -> Result<Attempt, Duration> {
         let address = network(address);
         let user = compared(user);
         let is_of_known = self.known_logins.contains(&(address, user.clone()));
@@ -118,7 +118,7 @@ impl Attempts {
     ///
     /// # Errors
     /// The time to wait before the next code; it was not counted.
-    pub fn take_code(&mut self, taken: &mut Attempt, now: Tick) -> Result<(), Duration> {
+    pub(crate) fn take_code(&mut self, taken: &mut Attempt, now: Tick) -> Result<(), Duration> {
         let Attempt { address, user, is_of_known, keys } = taken;
         let key = Key::Code(is_of_known.then_some(*address), user.clone());
         self.buckets.take(std::slice::from_ref(&key), now)?;
@@ -127,19 +127,19 @@ impl Attempts {
     }
 
     /// Returns the tokens of an attempt that ended without a result about the password.
-    pub fn give_back(&mut self, taken: Attempt, now: Tick) {
+    pub(crate) fn give_back(&mut self, taken: Attempt, now: Tick) {
         self.buckets.give_back(taken.keys, now);
     }
 
     /// Returns the tokens of an attempt with the right password, and remembers the address.
-    pub fn succeeded(&mut self, taken: Attempt, now: Tick) {
+    pub(crate) fn succeeded(&mut self, taken: Attempt, now: Tick) {
         self.remember(taken.address, taken.user.clone());
         self.give_back(taken, now);
     }
 
     /// Returns true if the caller should pass the earlier log-ins of a user to [`Attempts::recall`]. That is
     /// so once for each user, unless that fails.
-    pub fn needs_recall(&mut self, user: &str) -> bool {
+    pub(crate) fn needs_recall(&mut self, user: &str) -> bool {
         if self.recalled.len() >= KNOWN_LOGINS_MAX {
             self.recalled.clear();
         }
@@ -147,12 +147,12 @@ impl Attempts {
     }
 
     /// Lets a later attempt ask for the earlier log-ins of a user again, because they could not be read.
-    pub fn recall_failed(&mut self, user: &str) {
+    pub(crate) fn recall_failed(&mut self, user: &str) {
         self.recalled.remove(&compared(user));
     }
 
     /// Remembers addresses from which a user has logged in before.
-    pub fn recall(&mut self, user: &str, addresses: Vec<IpAddr>) {
+    pub(crate) fn recall(&mut self, user: &str, addresses: Vec<IpAddr>) {
         addresses.into_iter().for_each(|address| self.remember(network(address), compared(user)));
     }
 
@@ -166,19 +166,19 @@ impl Attempts {
 }
 
 /// Returns the part of a name that counts. Strangers send names of any length.
-pub fn compared(name: &str) -> String {
+pub(crate) fn compared(name: &str) -> String {
     name.chars().take(NAME_LETTERS).collect()
 }
 
 /// Returns the network that an address counts as. An IPv6 user can choose any address in a /64, so that
 /// counts as one.
-pub fn network(address: IpAddr) -> IpAddr {
+pub(crate) fn network(address: IpAddr) -> IpAddr {
     prefix(address, 64)
 }
 
 /// Returns the site that an address counts as, besides its network. An IPv6 provider may give a customer a
 /// /48. Source: RFC 6177.
-pub fn site(address: IpAddr) -> IpAddr {
+pub(crate) fn site(address: IpAddr) -> IpAddr {
     prefix(address, 48)
 }
 

@@ -8,6 +8,7 @@
 //! with an old password must not lock its user out.
 
 use super::attempts::{Attempt, Attempts, network};
+use super::basic_header::{credentials, encoded_pair};
 use super::password_events::PasswordEvents;
 use super::refusal::Refusal;
 use crate::proxy::request_client::described;
@@ -19,7 +20,7 @@ use http::{HeaderMap, HeaderValue, header};
 use larder_api::LogIn;
 use larder_core::Error;
 use larder_gate::{Gate, MemoryBudget};
-use larder_team::{Caller, PASSWORD_MAX_BYTES, RequestClient, Team, WRONG_CODE, WRONG_PASSWORD};
+use larder_team::{Caller, RequestClient, Team, WRONG_CODE, WRONG_PASSWORD};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -41,7 +42,7 @@ const KNOWN_MAX: usize = 4096;
 /// Authenticates users by password.
 pub struct Auth {
     team: Arc<Team>,
-    pub random: Random,
+    pub(crate) random: Random,
     key: [u8; 32],
     known: Mutex<HashMap<Fingerprint, Caller>>,
     /// Right passwords that came without a code, each with the access version at which it was checked. An
@@ -113,12 +114,12 @@ impl Auth {
     }
 
     /// Returns the team whose users it authenticates.
-    pub fn team(&self) -> &Arc<Team> {
+    pub(crate) fn team(&self) -> &Arc<Team> {
         &self.team
     }
 
     /// Records what clients do with passwords.
-    pub fn events(&self) -> &PasswordEvents {
+    pub(crate) fn events(&self) -> &PasswordEvents {
         &self.events
     }
 
@@ -127,7 +128,7 @@ impl Auth {
     ///
     /// # Errors
     /// A [`Refusal`], which says why.
-    pub async fn log_in(
+    pub(crate) async fn log_in(
         self: &Arc<Self>,
         sent: LogIn,
         request: &HeaderMap,
@@ -152,7 +153,11 @@ impl Auth {
     ///
     /// # Cancel safety
     /// A check that has begun goes on.
-    pub async fn identify(self: &Arc<Self>, headers: &HeaderMap, address: IpAddr) -> Result<Caller, Refusal> {
+    pub(crate) async fn identify(
+        self: &Arc<Self>,
+        headers: &HeaderMap,
+        address: IpAddr,
+    ) -> Result<Caller, Refusal> {
         if let Some(caller) = self.remembered(headers) {
             return Ok(caller);
         }
@@ -233,7 +238,7 @@ impl Auth {
     ///
     /// # Cancel safety
     /// A check that has begun goes on.
-    pub async fn attempt<T: Send + 'static>(
+    pub(crate) async fn attempt<T: Send + 'static>(
         self: &Arc<Self>,
         name: &str,
         address: IpAddr,
@@ -314,7 +319,7 @@ impl Auth {
 
     /// Returns the user that the Authorization header authenticates, if its password was verified before and
     /// the account has not changed since. An account that cannot be read may have changed.
-    pub fn remembered(&self, headers: &HeaderMap) -> Option<Caller> {
+    pub(crate) fn remembered(&self, headers: &HeaderMap) -> Option<Caller> {
         let fingerprint = self.fingerprint(headers)?;
         let caller = self.known.lock().get(&fingerprint).cloned()?;
         self.team.confirm(&caller).ok()?.then_some(caller)
@@ -376,23 +381,6 @@ fn failed(error: Error) -> Refusal {
 
 fn too_many(wait: Duration) -> Refusal {
     Refusal::TooMany(wait.as_secs() + 1)
-}
-
-/// Returns user name and password of `Basic BASE64`, or `None` if the value has another form.
-pub fn credentials(value: &[u8]) -> Option<(String, String)> {
-    let plain = String::from_utf8(STANDARD.decode(encoded_pair(value)?).ok()?).ok()?;
-    let (name, password) = plain.split_once(':')?;
-    (password.len() <= PASSWORD_MAX_BYTES).then(|| (name.to_string(), password.to_string()))
-}
-
-/// Returns the Base64 in `Basic BASE64`, or `None` if the value has another form. Each pair of name and
-/// password has only one encoding, because the decoder accepts no other.
-fn encoded_pair(value: &[u8]) -> Option<&[u8]> {
-    let (scheme, encoded) = value.split_at_checked(6)?;
-    if !scheme.eq_ignore_ascii_case(b"basic ") || encoded.len() > 2 * PASSWORD_MAX_BYTES {
-        return None;
-    }
-    Some(encoded.trim_ascii())
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ struct SentAgain {
 
 /// Reads the body of a request, and returns the request with its caller. Without a `session`, the body is a
 /// log-in. With one, it may have the password of the session's user.
-pub async fn caller(
+pub(crate) async fn caller(
     auth: &Arc<Auth>,
     request: Request<impl HttpBody<Error: Into<BodyError>>>,
     session: Option<Caller>,

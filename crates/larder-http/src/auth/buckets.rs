@@ -12,14 +12,14 @@ const BUCKETS_MAX: usize = 20_000;
 
 /// The size of a bucket, and how fast it fills.
 #[derive(Clone, Copy)]
-pub struct Allowance {
+pub(crate) struct Allowance {
     /// Tokens in a full bucket.
     pub burst: f64,
     /// Tokens that it gets back each second.
     pub per_s: f64,
 }
 
-pub trait BucketKey: Clone + Eq + Hash {
+pub(crate) trait BucketKey: Clone + Eq + Hash {
     /// Returns the size and the rate of its bucket.
     fn allowance(&self) -> Allowance;
 }
@@ -38,7 +38,7 @@ impl Bucket {
 }
 
 /// Buckets by key. Full buckets are not stored.
-pub struct Buckets<K>(HashMap<K, Bucket>);
+pub(crate) struct Buckets<K>(HashMap<K, Bucket>);
 
 impl<K> Default for Buckets<K> {
     fn default() -> Self {
@@ -51,7 +51,7 @@ impl<K: BucketKey> Buckets<K> {
     ///
     /// # Errors
     /// The time until all of them have one; nothing was taken.
-    pub fn take(&mut self, keys: &[K], now: Tick) -> Result<(), Duration> {
+    pub(crate) fn take(&mut self, keys: &[K], now: Tick) -> Result<(), Duration> {
         let missing = |key: &K| (1.0 - self.left(key, now)) / key.allowance().per_s;
         let longest = keys.iter().map(missing).fold(0.0, f64::max);
         if longest > 0.0 {
@@ -67,7 +67,7 @@ impl<K: BucketKey> Buckets<K> {
     ///
     /// # Errors
     /// That time if it is longer than `longest`; nothing was taken.
-    pub fn reserve(&mut self, key: K, now: Tick, longest: Duration) -> Result<Duration, Duration> {
+    pub(crate) fn reserve(&mut self, key: K, now: Tick, longest: Duration) -> Result<Duration, Duration> {
         let allowance = key.allowance();
         // One search for the key: this is part of each request for a file, and others wait for it.
         let bucket = self.0.entry(key).or_insert(Bucket { left: allowance.burst, at: now });
@@ -82,7 +82,7 @@ impl<K: BucketKey> Buckets<K> {
     }
 
     /// Returns a token to the bucket of each key.
-    pub fn give_back(&mut self, keys: Vec<K>, now: Tick) {
+    pub(crate) fn give_back(&mut self, keys: Vec<K>, now: Tick) {
         keys.into_iter().for_each(|key| self.change(key, 1.0, now));
     }
 

@@ -16,17 +16,17 @@ const PLAIN_LOG_IN_NAME: &str = "larder-log-in";
 const MAX_AGE_S: u32 = 400 * 24 * 3600;
 
 /// Returns the secret in the cookie of a request, which came over HTTPS if `is_secure`.
-pub fn secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
+pub(crate) fn secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
     values(headers, if is_secure { NAME } else { PLAIN_NAME }).next()
 }
 
 /// Returns the secret of the log-in that has begun in the browser of a request.
-pub fn log_in_secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
+pub(crate) fn log_in_secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
     values(headers, if is_secure { LOG_IN_NAME } else { PLAIN_LOG_IN_NAME }).next()
 }
 
 /// Returns the values of all cookies with this name.
-pub fn values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
+pub(crate) fn values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
     let fields = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let pairs = fields.flat_map(|value| value.split(';'));
     let cookies = pairs.filter_map(|pair| pair.trim().split_once('='));
@@ -34,14 +34,14 @@ pub fn values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item =
 }
 
 /// Returns the header Set-Cookie that stores a secret, or deletes the cookie for `None`.
-pub fn set(secret: Option<&str>, is_secure: bool) -> HeaderValue {
+pub(crate) fn set(secret: Option<&str>, is_secure: bool) -> HeaderValue {
     let name = if is_secure { NAME } else { PLAIN_NAME };
     let max_age_s = secret.map_or(0, |_| MAX_AGE_S);
     value(&format!("{name}={}; Max-Age={max_age_s}", secret.unwrap_or_default()), is_secure)
 }
 
 /// Does the same for a log-in that has begun. The browser forgets it when it is closed.
-pub fn set_log_in(secret: Option<&str>, is_secure: bool) -> HeaderValue {
+pub(crate) fn set_log_in(secret: Option<&str>, is_secure: bool) -> HeaderValue {
     let name = if is_secure { LOG_IN_NAME } else { PLAIN_LOG_IN_NAME };
     let end = if secret.is_some() { "" } else { "; Max-Age=0" };
     value(&format!("{name}={}{end}", secret.unwrap_or_default()), is_secure)

@@ -1,6 +1,6 @@
 //! Authenticates devices and programs by their tokens: finds the token in a request, and its user.
 
-use super::basic::credentials;
+use super::basic_header::credentials;
 use super::refusal::Refusal;
 use http::{HeaderMap, header};
 use larder_team::{Caller, Team};
@@ -16,7 +16,7 @@ fn token(headers: &HeaderMap) -> Option<&str> {
 /// Returns the token of a WebDAV request, and whether it is certainly a token. Many clients have a field for
 /// a password but none for a token, so a token is also accepted as the password of any user name. In that
 /// case the second value is false, because it may be a real password.
-pub fn token_of_device(headers: &HeaderMap) -> Option<(String, bool)> {
+pub(crate) fn token_of_device(headers: &HeaderMap) -> Option<(String, bool)> {
     if let Some(token) = token(headers) {
         return Some((token.to_owned(), true));
     }
@@ -29,7 +29,7 @@ pub fn token_of_device(headers: &HeaderMap) -> Option<(String, bool)> {
 ///
 /// # Errors
 /// `Unknown` for an unknown token or user; `Busy` if the lookup fails.
-pub fn caller(team: &Team, token: &str) -> Result<Caller, Refusal> {
+pub(crate) fn caller(team: &Team, token: &str) -> Result<Caller, Refusal> {
     match team.token_caller(token) {
         Ok(caller) => caller.ok_or(Refusal::Unknown),
         Err(error) => {
@@ -40,7 +40,7 @@ pub fn caller(team: &Team, token: &str) -> Result<Caller, Refusal> {
 }
 
 /// Converts a refusal to the type of the device API.
-pub fn refusal(refusal: &Refusal) -> larder_api::AuthError {
+pub(crate) fn refusal(refusal: &Refusal) -> larder_api::AuthError {
     let wait_s = refusal.status().1.unwrap_or(1);
     match refusal {
         Refusal::Unknown => larder_api::AuthError::Unknown,

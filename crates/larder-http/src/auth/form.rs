@@ -5,12 +5,12 @@ use crate::html::SentForm;
 use larder_api::LogIn;
 
 /// Returns the form. Its button has the text `button`.
-pub fn html(button: &str) -> String {
+pub(crate) fn html(button: &str) -> String {
     include_str!("log_in.html").replace("BUTTON", button)
 }
 
 /// Returns the credentials in a form that was sent.
-pub fn log_in(form: &SentForm) -> LogIn {
+pub(crate) fn log_in(form: &SentForm) -> LogIn {
     let text = |name: &str| form.field(name).unwrap_or_default();
     let code = Some(text("code").trim().to_owned()).filter(|code| !code.is_empty());
     LogIn { user: text("user"), password: text("password"), code }
@@ -18,7 +18,7 @@ pub fn log_in(form: &SentForm) -> LogIn {
 
 /// Returns a message about wrong credentials, or `None` if the refusal has another reason. The page is shown
 /// again with 403: for 401, the browser would ask for a password itself.
-pub fn problem(refusal: &Refusal) -> Option<&'static str> {
+pub(crate) fn problem(refusal: &Refusal) -> Option<&'static str> {
     match refusal {
         Refusal::Unknown => Some("the name, the password or the code is wrong"),
         Refusal::NeedsCode => Some("you need a code of your authenticator app, too"),
@@ -28,6 +28,6 @@ pub fn problem(refusal: &Refusal) -> Option<&'static str> {
 
 /// Returns a paragraph that shows a problem, or nothing for an empty one. Text that is not of this program
 /// must be escaped.
-pub fn alert(problem: &str) -> String {
+pub(crate) fn alert(problem: &str) -> String {
     if problem.is_empty() { String::new() } else { format!("<p role=\"alert\">Error: {problem}</p>\n") }
 }

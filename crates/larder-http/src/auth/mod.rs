@@ -1,7 +1,8 @@
 //! Finds the user or device that sent a request. What this sender may do is decided by `larder-team`.
 //!
-//! - `basic` checks passwords, which `attempts` limits. `larder-team` stores the accounts. `refusal` says why
-//!   a request is refused. `password_events` records some uses of passwords in the audit log.
+//! - `basic` checks the passwords that `basic_header` reads, which `attempts` limits. `larder-team` stores
+//!   the accounts. `refusal` says why a request is refused. `password_events` records some uses of passwords
+//!   in the audit log.
 //! - `device_token` checks tokens, and `sender` takes tokens and passwords. `views` shows each device the
 //!   files that its rules include.
 //! - `session` finds the sender by the cookie of a browser's session, and `cookie` has its form. `form` is
@@ -9,17 +10,18 @@
 //! - `body` finds the sender by the password in the body of a request.
 //! - `rates` limits requests, with the `buckets` that `attempts` uses, too.
 
-pub mod attempts;
+pub(crate) mod attempts;
 pub mod basic;
-pub mod body;
-pub mod buckets;
-pub mod cookie;
-pub mod device_token;
-pub mod form;
-pub mod password_events;
-pub mod pending_log_ins;
+pub(crate) mod basic_header;
+pub(crate) mod body;
+pub(crate) mod buckets;
+pub(crate) mod cookie;
+pub(crate) mod device_token;
+pub(crate) mod form;
+pub(crate) mod password_events;
+pub(crate) mod pending_log_ins;
 pub mod rates;
-pub mod refusal;
-pub mod sender;
-pub mod session;
-pub mod views;
+pub(crate) mod refusal;
+pub(crate) mod sender;
+pub(crate) mod session;
+pub(crate) mod views;

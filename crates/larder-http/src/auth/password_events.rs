@@ -55,12 +55,12 @@ impl BucketKey for Key {
 /// The last client that was counted on a connection because it sent a password. Programs send the password
 /// with each request, and to count each of these takes longer than to check the password.
 #[derive(Default)]
-pub struct PasswordUse(Option<(Option<IpAddr>, Tick)>);
+pub(crate) struct PasswordUse(Option<(Option<IpAddr>, Tick)>);
 
 impl PasswordUse {
     /// Returns true if an event about a client at `address` may be due. Behind a proxy, each request may come
     /// from another client.
-    pub fn is_due(&mut self, address: Option<IpAddr>, now: Tick) -> bool {
+    pub(crate) fn is_due(&mut self, address: Option<IpAddr>, now: Tick) -> bool {
         let is_recent = self.0.is_some_and(|(last, at)| last == address && now.since(at) < USE_PAUSE);
         if !is_recent {
             self.0 = Some((address, now));
@@ -70,19 +70,19 @@ impl PasswordUse {
 }
 
 /// Records events about passwords.
-pub struct PasswordEvents {
+pub(crate) struct PasswordEvents {
     team: Arc<Team>,
     buckets: Mutex<Buckets<Key>>,
 }
 
 impl PasswordEvents {
     /// Records events in the audit log of `team`.
-    pub fn new(team: Arc<Team>) -> Self {
+    pub(crate) fn new(team: Arc<Team>) -> Self {
         Self { team, buckets: Mutex::default() }
     }
 
     /// Records that a client has sent a wrong password, or a wrong code, for the user `name`.
-    pub fn failed(&self, name: &str, client: &Arc<RequestClient>, reason: &'static str) {
+    pub(crate) fn failed(&self, name: &str, client: &Arc<RequestClient>, reason: &'static str) {
         self.log_refusal(client, reason);
         if self.take(&events(false, name, client.address)) {
             let name = name.to_owned();
@@ -92,7 +92,7 @@ impl PasswordEvents {
     }
 
     /// Records that a client has sent a wrong password for a share link.
-    pub fn refused(&self, link: &Arc<ShareLink>, client: &Arc<RequestClient>) {
+    pub(crate) fn refused(&self, link: &Arc<ShareLink>, client: &Arc<RequestClient>) {
         self.log_refusal(client, WRONG_PASSWORD);
         if self.take(&events(false, &link.id, client.address)) {
             let link = link.clone();
@@ -103,14 +103,14 @@ impl PasswordEvents {
 
     /// Logs that the client at `address` has to wait for its next attempt. Attempts of others may be the
     /// reason, so this line is not about a failure.
-    pub fn exhausted(&self, address: IpAddr, wait_s: u64) {
+    pub(crate) fn exhausted(&self, address: IpAddr, wait_s: u64) {
         if self.take(&lines(address)) {
             tracing::warn!(target: LOG_TARGET, %address, wait_s, "too many wrong passwords");
         }
     }
 
     /// Records that a program uses the password of its user. Other callers cause no event.
-    pub fn used(&self, caller: &Caller) {
+    pub(crate) fn used(&self, caller: &Caller) {
         let (Proof::Password(_), Some(address)) = (&caller.proof, caller.address()) else { return };
         if self.take(&events(true, &caller.user, address)) {
             let caller = caller.clone();

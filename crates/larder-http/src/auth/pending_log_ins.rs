@@ -17,7 +17,7 @@ const ENTRIES_MAX: usize = 10_000;
 const PER_ADDRESS_MAX: usize = 20;
 
 /// Entries that wait, the oldest first.
-pub struct PendingLogIns<T>(Mutex<Vec<Entry<T>>>);
+pub(crate) struct PendingLogIns<T>(Mutex<Vec<Entry<T>>>);
 
 struct Entry<T> {
     what: T,
@@ -40,7 +40,7 @@ impl<T> Entry<T> {
 
 impl<T> PendingLogIns<T> {
     /// Adds an entry of a client at `address`.
-    pub fn add(&self, what: T, address: IpAddr, now: Instant) {
+    pub(crate) fn add(&self, what: T, address: IpAddr, now: Instant) {
         let network = network(address);
         let mut entries = self.0.lock();
         entries.retain(|entry| entry.lasts(now));
@@ -58,13 +58,13 @@ impl<T> PendingLogIns<T> {
     }
 
     /// Returns the first result of `look`, which gets one entry after the other.
-    pub fn find<R>(&self, now: Instant, mut look: impl FnMut(&mut T) -> Option<R>) -> Option<R> {
+    pub(crate) fn find<R>(&self, now: Instant, mut look: impl FnMut(&mut T) -> Option<R>) -> Option<R> {
         let mut entries = self.0.lock();
         entries.iter_mut().filter(|entry| entry.lasts(now)).find_map(|entry| look(&mut entry.what))
     }
 
     /// Removes the first entry that `fits`, and returns it.
-    pub fn take(&self, now: Instant, fits: impl Fn(&T) -> bool) -> Option<T> {
+    pub(crate) fn take(&self, now: Instant, fits: impl Fn(&T) -> bool) -> Option<T> {
         let mut entries = self.0.lock();
         let found = entries.iter().position(|entry| entry.lasts(now) && fits(&entry.what))?;
         Some(entries.remove(found).what)
@@ -72,7 +72,7 @@ impl<T> PendingLogIns<T> {
 }
 
 /// Returns a text that no one can guess, with letters that need no escape anywhere.
-pub fn new_secret(random: Random) -> String {
+pub(crate) fn new_secret(random: Random) -> String {
     URL_SAFE_NO_PAD.encode(random.array::<32>())
 }
 

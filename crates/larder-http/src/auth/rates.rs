@@ -77,7 +77,7 @@ impl RequestRates {
     ///
     /// # Errors
     /// `TooFast` if that would take longer than a second.
-    pub async fn delay_file_user(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) async fn delay_file_user(&self, name: &str) -> Result<(), Refusal> {
         self.delay(Sender::FileUser(name.to_owned(), self.files_per_user)).await
     }
 
@@ -85,7 +85,7 @@ impl RequestRates {
     ///
     /// # Errors
     /// Same as [`RequestRates::delay_file_user`].
-    pub async fn delay_file_stranger(&self, client: Client) -> Result<(), Refusal> {
+    pub(crate) async fn delay_file_stranger(&self, client: Client) -> Result<(), Refusal> {
         if client.is_local {
             return Ok(());
         }
@@ -96,7 +96,7 @@ impl RequestRates {
     ///
     /// # Errors
     /// `TooFast` beyond the limit.
-    pub fn count_user(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) fn count_user(&self, name: &str) -> Result<(), Refusal> {
         self.count(Sender::User(name.to_owned()), tick())
     }
 
@@ -104,7 +104,7 @@ impl RequestRates {
     ///
     /// # Errors
     /// `TooFast` beyond the limit.
-    pub fn count_visitor(&self, link: &str, client: Client) -> Result<(), Refusal> {
+    pub(crate) fn count_visitor(&self, link: &str, client: Client) -> Result<(), Refusal> {
         self.count_remote(client, |address| Sender::Visitor(link.to_owned(), address))
     }
 
@@ -112,7 +112,7 @@ impl RequestRates {
     ///
     /// # Errors
     /// `TooFast` beyond the limit.
-    pub fn count_stranger(&self, client: Client) -> Result<(), Refusal> {
+    pub(crate) fn count_stranger(&self, client: Client) -> Result<(), Refusal> {
         self.count_remote(client, Sender::Stranger)
     }
 

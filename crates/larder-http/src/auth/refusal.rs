@@ -8,7 +8,7 @@ const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"Larder\",
 
 /// Why a request is refused.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     /// No credentials, or wrong ones.
     Unknown,
     /// Too many attempts; seconds to wait.
@@ -25,7 +25,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// Returns the status code, and the value of Retry-After in seconds.
-    pub fn status(&self) -> (StatusCode, Option<u64>) {
+    pub(crate) fn status(&self) -> (StatusCode, Option<u64>) {
         match self {
             Refusal::Unknown | Refusal::NeedsCode => (StatusCode::UNAUTHORIZED, None),
             Refusal::NeedsCsrfToken => (StatusCode::FORBIDDEN, None),
@@ -38,7 +38,7 @@ impl Refusal {
 }
 
 /// Returns the response to a request that was refused.
-pub fn refused(refusal: &Refusal) -> Response {
+pub(crate) fn refused(refusal: &Refusal) -> Response {
     let (status, wait_s) = refusal.status();
     let text = match refusal {
         Refusal::NeedsCode => "this user has a second factor: log in with an app password here\n".to_owned(),

@@ -12,7 +12,11 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// A [`Refusal`], which says why.
-pub async fn caller(auth: &Arc<Auth>, headers: &HeaderMap, address: IpAddr) -> Result<Caller, Refusal> {
+pub(crate) async fn caller(
+    auth: &Arc<Auth>,
+    headers: &HeaderMap,
+    address: IpAddr,
+) -> Result<Caller, Refusal> {
     // Most requests repeat a password that was verified before, and so is not a token.
     if let Some(caller) = auth.remembered(headers) {
         return Ok(caller);

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue, Request, header};
 use larder_team::{BrowserSession, Caller, Team};
 
 /// Returns the caller of a request with the cookie of a session, and without other credentials.
-pub fn caller<B>(
+pub(crate) fn caller<B>(
     team: &Team,
     guard: &RequestGuard,
     request: &Request<B>,
@@ -38,7 +38,12 @@ pub fn caller<B>(
 
 /// Returns the caller who has sent a form of this server, with the CSRF token of the session in a field. The
 /// request came over HTTPS if `is_secure`.
-pub fn caller_of_form(team: &Team, headers: &HeaderMap, is_secure: bool, csrf_token: &str) -> Option<Caller> {
+pub(crate) fn caller_of_form(
+    team: &Team,
+    headers: &HeaderMap,
+    is_secure: bool,
+    csrf_token: &str,
+) -> Option<Caller> {
     let secret = cookie::secret(headers, is_secure)?;
     // An error of the catalog means that the user has to log in again.
     let caller = team.session_caller(secret).ok()??;

@@ -17,7 +17,7 @@ type Key = (ProjectNumber, String);
 
 /// Cache of parsed rules: one version for each device in each project.
 #[derive(Default)]
-pub struct Views(Mutex<HashMap<Key, (u64, Arc<Placements>)>>);
+pub(crate) struct Views(Mutex<HashMap<Key, (u64, Arc<Placements>)>>);
 
 impl Views {
     /// Returns the drive of `project` for one request, as filtered by the present rules of `device`. Without
@@ -25,7 +25,7 @@ impl Views {
     ///
     /// # Errors
     /// Errors of the catalog.
-    pub fn of(&self, project: &ProjectHandle, device: &Token) -> Result<Arc<Drive>> {
+    pub(crate) fn of(&self, project: &ProjectHandle, device: &Token) -> Result<Arc<Drive>> {
         let ruled = rules::of(&project.drive, &device.id)?;
         if ruled.version == 0 {
             return Ok(project.drive.clone());

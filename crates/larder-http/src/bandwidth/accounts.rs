@@ -32,12 +32,12 @@ pub struct LimitPair {
 
 impl LimitPair {
     /// Returns a new pair of limits below these.
-    pub fn below(&self) -> Self {
+    pub(crate) fn below(&self) -> Self {
         Self { up: self.up.below(), down: self.down.below() }
     }
 
     /// Changes the rates now.
-    pub fn set_rates(&self, rates: RatePair) {
+    pub(crate) fn set_rates(&self, rates: RatePair) {
         self.up.set_limit(rates.up);
         self.down.set_limit(rates.down);
     }
@@ -45,7 +45,7 @@ impl LimitPair {
 
 /// The rates of an account in both directions; `None` is unlimited.
 #[derive(Clone, Copy, Debug)]
-pub struct RatePair {
+pub(crate) struct RatePair {
     /// For bytes that clients send.
     pub up: Option<Rate>,
     /// For bytes that clients receive.
@@ -53,7 +53,7 @@ pub struct RatePair {
 }
 
 /// Returns the rates of an account at this moment.
-pub type Rates = Box<dyn Fn(&LimitedAccount) -> RatePair + Send + Sync>;
+pub(crate) type Rates = Box<dyn Fn(&LimitedAccount) -> RatePair + Send + Sync>;
 
 /// The accounts that have connections.
 pub struct AccountTree {
@@ -67,12 +67,12 @@ pub struct AccountTree {
 
 impl AccountTree {
     /// Creates an empty tree of accounts below `top`.
-    pub fn new(top: Arc<LimitPair>, rates: Rates) -> Arc<Self> {
+    pub(crate) fn new(top: Arc<LimitPair>, rates: Rates) -> Arc<Self> {
         Arc::new(Self { top, rates, known: Mutex::default(), rating: Mutex::default() })
     }
 
     /// Returns the limits of all accounts together.
-    pub fn top(&self) -> &Arc<LimitPair> {
+    pub(crate) fn top(&self) -> &Arc<LimitPair> {
         &self.top
     }
 
@@ -91,14 +91,18 @@ impl AccountTree {
     }
 
     /// Returns the limits of `above`, which is below the total, and of `below`, which is below `above`.
-    pub fn pair(&self, above: LimitedAccount, below: LimitedAccount) -> (Arc<LimitPair>, Arc<LimitPair>) {
+    pub(crate) fn pair(
+        &self,
+        above: LimitedAccount,
+        below: LimitedAccount,
+    ) -> (Arc<LimitPair>, Arc<LimitPair>) {
         let above = self.limits(above, &self.top);
         let below = self.limits(below, &above);
         (above, below)
     }
 
     /// Returns the limits of `who`, which are below `above`. The account exists for as long as they are used.
-    pub fn limits(&self, who: LimitedAccount, above: &LimitPair) -> Arc<LimitPair> {
+    pub(crate) fn limits(&self, who: LimitedAccount, above: &LimitPair) -> Arc<LimitPair> {
         let mut known = self.known.lock();
         if let Some(limits) = known.get(&who).and_then(Weak::upgrade) {
             return limits;

@@ -121,7 +121,7 @@ impl RateLimits {
     }
 
     /// Returns true if any limit changes with the time of day.
-    pub fn follow_clock(&self) -> bool {
+    pub(crate) fn follow_clock(&self) -> bool {
         self.all().iter().any(|(.., limit)| limit.as_ref().is_some_and(|limit| !limit.is_constant()))
     }
 
@@ -132,12 +132,14 @@ impl RateLimits {
     }
 }
 
+/// All limits that are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitTable {
     /// Limits of the whole server or mount.
     pub whole: RateLimits,
     /// Limits of single users and devices.
     pub of: BTreeMap<LimitedAccount, RateLimits>,
+    /// How much a device may use its network.
     pub network_mode: NetworkMode,
 }
 
@@ -146,7 +148,9 @@ pub struct LimitTable {
 pub struct LimitUpdate {
     /// The user or device that the limits apply to; `None` means the whole server or mount.
     pub who: Option<LimitedAccount>,
+    /// The limits that change.
     pub limits: RateLimits,
+    /// The new network mode, if it changes.
     pub network_mode: Option<NetworkMode>,
 }
 

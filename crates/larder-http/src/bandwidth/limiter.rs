@@ -119,6 +119,7 @@ impl Limiter {
         self.changed.notify_one();
     }
 
+    /// Returns the limits as they are set.
     pub fn table(&self) -> LimitTable {
         self.set.lock().clone()
     }
@@ -148,6 +149,7 @@ impl Limiter {
         Some(clock::minutes_later(left))
     }
 
+    /// Returns how much a device may use its network.
     pub fn network_mode(&self) -> NetworkMode {
         self.set.lock().network_mode
     }

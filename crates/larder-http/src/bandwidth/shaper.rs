@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker};
 use tokio::sync::Notify;
 
 /// Grants bytes to streams.
-pub struct Shaper {
+pub(crate) struct Shaper {
     state: Mutex<ShaperState>,
     /// Wakes the granting task after a change.
     changed: Notify,
@@ -30,7 +30,7 @@ struct ShaperState {
 impl Shaper {
     /// Creates a shaper, and the top node of its tree. [`Shaper::run`] must run for as long as the shaper is
     /// used.
-    pub fn start() -> (Arc<Self>, Arc<LimitNode>) {
+    pub(crate) fn start() -> (Arc<Self>, Arc<LimitNode>) {
         let throttle = Throttle::new(None, tick());
         let state = ShaperState { throttle, waiting: HashMap::new(), granted: HashMap::new() };
         let shaper = Arc::new(Self { state: Mutex::new(state), changed: Notify::new() });
@@ -40,7 +40,7 @@ impl Shaper {
     }
 
     /// Grants bytes to waiting streams. Never returns.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let step = self.state.lock().grant_due();
             match step {
@@ -89,7 +89,7 @@ pub struct LimitNode {
 
 impl LimitNode {
     /// Creates a node below this one, without a limit.
-    pub fn below(self: &Arc<Self>) -> Arc<LimitNode> {
+    pub(crate) fn below(self: &Arc<Self>) -> Arc<LimitNode> {
         let level = self.shaper.state.lock().throttle.add(self.level, None, tick());
         let above = Some(self.clone());
         Arc::new(LimitNode { shaper: self.shaper.clone(), level, above, is_limited: AtomicBool::new(false) })
@@ -101,7 +101,7 @@ impl LimitNode {
     }
 
     /// Changes the rate now.
-    pub fn set_limit(&self, limit: Option<Rate>) {
+    pub(crate) fn set_limit(&self, limit: Option<Rate>) {
         // A new limit must be visible to streams before it is enforced. A removed one must stay visible until
         // the waiting streams are granted their bytes.
         if limit.is_some() {
@@ -129,7 +129,7 @@ impl Drop for LimitNode {
 }
 
 /// A stream's use of a node.
-pub struct StreamShare {
+pub(crate) struct StreamShare {
     node: Arc<LimitNode>,
     asked: Option<Ticket>,
     /// Bytes granted but not moved yet; negative if more has moved than was granted.
@@ -138,12 +138,12 @@ pub struct StreamShare {
 
 impl StreamShare {
     /// Creates a share of `node`.
-    pub fn new(node: Arc<LimitNode>) -> Self {
+    pub(crate) fn new(node: Arc<LimitNode>) -> Self {
         Self { node, asked: None, balance_bytes: 0 }
     }
 
     /// Moves to another node of the same shaper.
-    pub fn enter(&mut self, node: &Arc<LimitNode>) {
+    pub(crate) fn enter(&mut self, node: &Arc<LimitNode>) {
         if !Arc::ptr_eq(&self.node, node) {
             self.give_up();
             self.node = node.clone();
@@ -153,7 +153,7 @@ impl StreamShare {
     /// Returns how many of `wanted` bytes may move now, at least one. If `wanted` is 0, it returns 0 once
     /// everything that moved before has been granted. Call [`StreamShare::moved`] with the number of bytes
     /// that moved.
-    pub fn poll_allowed(
+    pub(crate) fn poll_allowed(
         &mut self,
         context: &mut Context<'_>,
         class: StreamClass,
@@ -193,7 +193,7 @@ impl StreamShare {
     }
 
     /// Records that bytes have moved.
-    pub fn moved(&mut self, bytes: usize) {
+    pub(crate) fn moved(&mut self, bytes: usize) {
         self.balance_bytes = self.balance_bytes.saturating_sub_unsigned(bytes as u64);
     }
 

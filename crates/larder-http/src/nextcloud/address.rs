@@ -10,11 +10,11 @@ const OLD_FILES: &str = "/remote.php/webdav";
 /// The prefix of the addresses of all other resources.
 const DAV: &str = "/remote.php/dav/";
 /// The prefix of the addresses of files by their ids, which only this server uses.
-pub const BY_ID: &str = "/remote.php/dav/previews/";
+pub(crate) const BY_ID: &str = "/remote.php/dav/previews/";
 
 /// The resource that an address leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AddressTarget {
+pub(crate) enum AddressTarget {
     /// To files, and to the list of projects.
     Files(FilesBelow),
     /// To an upload in pieces.
@@ -23,7 +23,7 @@ pub enum AddressTarget {
 
 /// The address below which a user finds all projects, or their history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FilesBelow {
+pub(crate) struct FilesBelow {
     /// The path, as the client has written it, without a slash at its end.
     pub prefix: String,
     /// The user in the path; `None` if it names no user.
@@ -34,7 +34,7 @@ pub struct FilesBelow {
 
 /// The address of an upload, or of one of its pieces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UploadPlace {
+pub(crate) struct UploadPlace {
     /// The user in the path.
     pub user: String,
     /// The name that the client has given to the upload.
@@ -45,18 +45,18 @@ pub struct UploadPlace {
 
 impl FilesBelow {
     /// Returns true if these are the files of `user`.
-    pub fn belong_to(&self, user: &str) -> bool {
+    pub(crate) fn belong_to(&self, user: &str) -> bool {
         self.user.as_deref().is_none_or(|own| own == user)
     }
 
     /// Returns the names in `path` below the prefix, the first of which is that of a project.
-    pub fn names(&self, path: &str) -> Option<Vec<String>> {
+    pub(crate) fn names(&self, path: &str) -> Option<Vec<String>> {
         names(path.strip_prefix(&self.prefix)?)
     }
 
     /// Writes the user in the Destination header as the address of the request has it. Clients encode more
     /// characters there, such as `@`.
-    pub fn align_destination(&self, headers: &mut HeaderMap) {
+    pub(crate) fn align_destination(&self, headers: &mut HeaderMap) {
         let same_user = |(_, files): &(String, FilesBelow)| files.user == self.user;
         let Some((_, FilesBelow { prefix, .. })) = destination(headers).filter(same_user) else { return };
         let written = headers.get("destination").and_then(|value| value.to_str().ok());
@@ -68,7 +68,7 @@ impl FilesBelow {
 }
 
 /// Returns where `path` leads, or `None` if it is not an address of such a client.
-pub fn place(path: &str) -> Option<AddressTarget> {
+pub(crate) fn place(path: &str) -> Option<AddressTarget> {
     if path.strip_prefix(OLD_FILES).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
         return Some(AddressTarget::Files(FilesBelow {
             prefix: OLD_FILES.to_owned(),
@@ -116,7 +116,7 @@ fn history_place(kind: &str, names: &[String]) -> Option<HistoryPlace> {
 }
 
 /// Returns the path in the Destination header, which may be a whole URL, and the files to which it leads.
-pub fn destination(headers: &HeaderMap) -> Option<(String, FilesBelow)> {
+pub(crate) fn destination(headers: &HeaderMap) -> Option<(String, FilesBelow)> {
     let text = headers.get("destination")?.to_str().ok()?.trim();
     let uri: Uri = split_origin(text).1.parse().ok()?;
     match place(uri.path())? {

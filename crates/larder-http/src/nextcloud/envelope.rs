@@ -13,19 +13,19 @@ const SECOND_VERSION: &str = "/ocs/v2.php";
 const ANSWER_BYTES: usize = 1024;
 
 /// Returns a value as JSON, without an envelope.
-pub fn json(status: StatusCode, value: &Value) -> Response {
+pub(crate) fn json(status: StatusCode, value: &Value) -> Response {
     let media = (header::CONTENT_TYPE, "application/json; charset=utf-8");
     (status, [media, (header::CACHE_CONTROL, "no-store")], value.to_string()).into_response()
 }
 
 /// Returns the answer to a request for `path` that failed for a reason that may pass.
-pub fn unavailable(path: &str, error: &Error) -> Response {
+pub(crate) fn unavailable(path: &str, error: &Error) -> Response {
     tracing::warn!(path, %error, "request of a client failed");
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "5")], "the server is busy\n").into_response()
 }
 
 /// Returns the address of a request, with the format that its headers ask for.
-pub fn with_format(uri: &Uri, headers: &HeaderMap) -> Uri {
+pub(crate) fn with_format(uri: &Uri, headers: &HeaderMap) -> Uri {
     let is_json =
         headers.get(header::ACCEPT).is_some_and(|value| value.as_bytes().starts_with(b"application/json"));
     let asking = || format!("{}?format=json&{}", uri.path(), uri.query().unwrap_or_default()).parse().ok();
@@ -33,12 +33,12 @@ pub fn with_format(uri: &Uri, headers: &HeaderMap) -> Uri {
 }
 
 /// Returns an answer with `data`, in the form that the address asks for.
-pub fn answer(uri: &Uri, status: StatusCode, data: Value) -> Response {
+pub(crate) fn answer(uri: &Uri, status: StatusCode, data: Value) -> Response {
     with_message(uri, status, status.canonical_reason().unwrap_or_default(), data)
 }
 
 /// Returns the answer to a call that failed. Clients show its message.
-pub fn failure(uri: &Uri, error: &Error) -> Response {
+pub(crate) fn failure(uri: &Uri, error: &Error) -> Response {
     let status = match error.kind() {
         ErrorKind::Denied => StatusCode::FORBIDDEN,
         ErrorKind::NotFound | ErrorKind::NotADirectory => StatusCode::NOT_FOUND,

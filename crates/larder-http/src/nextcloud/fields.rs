@@ -10,7 +10,7 @@ use serde_json::Value;
 const BODY_MAX_BYTES: usize = 16 << 10;
 
 /// The values of a call.
-pub struct Fields {
+pub(crate) struct Fields {
     /// The query, and the body if that is a form.
     form: String,
     /// The body, if that is JSON.
@@ -22,7 +22,7 @@ impl Fields {
     ///
     /// # Errors
     /// `Invalid` for a body that is too long or incomplete, and for damaged JSON.
-    pub async fn of(uri: &Uri, body: Body) -> Result<Self> {
+    pub(crate) async fn of(uri: &Uri, body: Body) -> Result<Self> {
         let wrong = || Error::invalid("the body of the request cannot be read");
         let body = to_bytes(body, BODY_MAX_BYTES).await.map_err(|_| wrong())?;
         let query = uri.query().unwrap_or_default();
@@ -34,7 +34,7 @@ impl Fields {
     }
 
     /// Returns a value as text, or `None` if the call has none with this name.
-    pub fn text(&self, name: &str) -> Option<String> {
+    pub(crate) fn text(&self, name: &str) -> Option<String> {
         match &self.json[name] {
             Value::Null => field(&self.form, name),
             Value::String(text) => Some(text.clone()),
@@ -43,7 +43,7 @@ impl Fields {
     }
 
     /// Returns true if the call sets this flag.
-    pub fn is_set(&self, name: &str) -> bool {
+    pub(crate) fn is_set(&self, name: &str) -> bool {
         self.text(name).is_some_and(|text| text == "true")
     }
 }

@@ -110,7 +110,7 @@ impl LogIns {
 
 /// Begins a log-in. A client that sends the name of a `device` gets the token of one. With the present token
 /// in `replaces`, it stays the same device.
-pub async fn begin(
+pub(crate) async fn begin(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
@@ -131,7 +131,7 @@ pub async fn begin(
 }
 
 /// Gives an app password, or the token of a device, to a client whose user has agreed.
-pub async fn poll(
+pub(crate) async fn poll(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
@@ -155,7 +155,7 @@ pub async fn poll(
 }
 
 /// Shows the page on which a user agrees.
-pub async fn show(
+pub(crate) async fn show(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
@@ -170,7 +170,7 @@ pub async fn show(
 }
 
 /// Allows access to the client, if the user is logged in or logs in with this form.
-pub async fn grant(
+pub(crate) async fn grant(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
@@ -211,7 +211,7 @@ pub async fn grant(
 ///
 /// # Errors
 /// Errors of [`larder_team::Team::make_token`].
-pub async fn new_token(api: &Api, caller: &Caller, new: NewToken) -> Result<String> {
+pub(crate) async fn new_token(api: &Api, caller: &Caller, new: NewToken) -> Result<String> {
     let new = NewToken { name: name_of(&new.name), ..new };
     let make = move |team: &Team, by: &Caller| {
         retry(|| team.make_token(by, new.clone())?.commit()).map(|(_, secret)| secret)

@@ -8,16 +8,16 @@
 //!   has agreed in a browser. `envelope` is the form of their answers.
 //! - `shares` are their calls about links, and `search` finds names. `fields` reads the values of both.
 
-pub mod address;
-pub mod envelope;
-pub mod fields;
-pub mod log_in;
+pub(crate) mod address;
+pub(crate) mod envelope;
+pub(crate) mod fields;
+pub(crate) mod log_in;
 pub mod pages;
-pub mod previews;
-pub mod search;
-pub mod shares;
-pub mod tus;
-pub mod uploads;
+pub(crate) mod previews;
+pub(crate) mod search;
+pub(crate) mod shares;
+pub(crate) mod tus;
+pub(crate) mod uploads;
 
 use super::auth::basic::Auth;
 use super::browser::RequestGuard;

@@ -14,7 +14,7 @@ const FILES: &str = "/apps/files/api/v1/thumbnail/";
 
 /// Returns where a request leads, or `None` if it is not one of such a client. One for a preview gets the
 /// address of its file, and a SEARCH that of all projects: its body says where to look.
-pub fn place<B>(request: &mut Request<B>) -> Option<AddressTarget> {
+pub(crate) fn place<B>(request: &mut Request<B>) -> Option<AddressTarget> {
     if let Some(file) = file_address(request.uri()) {
         *request.uri_mut() = file;
     } else if request.method() == "SEARCH" && request.uri().path().trim_end_matches('/') == "/remote.php/dav"

@@ -14,8 +14,8 @@ use larder_team::{Caller, ProjectAction, ProjectHandle, Team};
 use serde_json::{Value, json};
 
 /// The names of the calls.
-pub const PROVIDERS: &str = "search/providers";
-pub const OF_FILES: &str = "search/providers/files/search";
+pub(crate) const PROVIDERS: &str = "search/providers";
+pub(crate) const OF_FILES: &str = "search/providers/files/search";
 /// What clients call the results.
 const TITLE: &str = "Files";
 /// Matches in an answer if the request has no limit, and the most.
@@ -25,7 +25,7 @@ const LIMIT_MAX: usize = 100;
 const SKIPPED_MAX: usize = 2000;
 
 /// Lists the providers.
-pub fn providers() -> Value {
+pub(crate) fn providers() -> Value {
     json!([{ "id": "files", "name": TITLE, "order": 0 }])
 }
 
@@ -33,7 +33,7 @@ pub fn providers() -> Value {
 ///
 /// # Errors
 /// `Invalid` without a text; errors of [`larder_drive::Drive::search_names`].
-pub fn files(team: &Team, by: &Caller, fields: &Fields, server: &str) -> Result<Value> {
+pub(crate) fn files(team: &Team, by: &Caller, fields: &Fields, server: &str) -> Result<Value> {
     let text = fields.text("term").filter(|text| !text.is_empty());
     let text = text.ok_or_else(|| Error::invalid("term: missing"))?;
     let number = |name| fields.text(name).and_then(|text| text.parse::<usize>().ok());

@@ -10,7 +10,7 @@ use larder_team::{Caller, ListedShare, NewShare, ShareChange, ShareKind, Team, r
 use serde_json::{Value, json};
 
 /// The name of the calls.
-pub const CALL: &str = "apps/files_sharing/api/v1/shares";
+pub(crate) const CALL: &str = "apps/files_sharing/api/v1/shares";
 /// The type of share that is a link.
 const LINK: u8 = 3;
 /// The permissions to read and to add files.
@@ -21,7 +21,7 @@ const LINKS_AT_ONCE: usize = 100;
 const PAGES_MAX: usize = 50;
 
 /// A call about the links of a user.
-pub struct ShareCall {
+pub(crate) struct ShareCall {
     /// The method of the request.
     pub method: String,
     /// The number of a link; empty for all of them.
@@ -42,7 +42,7 @@ impl ShareCall {
     ///
     /// # Errors
     /// `Invalid` for what Larder does not have; `NotFound`; errors of [`Team::make_share`] and its siblings.
-    pub fn run(&self, team: &Team, by: &Caller) -> Result<Value> {
+    pub(crate) fn run(&self, team: &Team, by: &Caller) -> Result<Value> {
         match (self.method.as_str(), self.number.is_empty()) {
             ("GET", true) => self.list(team, by),
             ("POST", true) => self.add(team, by),

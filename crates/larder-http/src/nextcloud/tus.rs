@@ -12,7 +12,7 @@ const CREATION: &str = "/api/v1/tus";
 
 /// Returns the address at which the REST API creates the upload that `request` asks for, or `None` for
 /// another request.
-pub fn creation<B>(request: &Request<B>, files: &FilesBelow) -> Option<Uri> {
+pub(crate) fn creation<B>(request: &Request<B>, files: &FilesBelow) -> Option<Uri> {
     let is_creation = request.method() == Method::POST && request.headers().contains_key("tus-resumable");
     if !is_creation || files.history.is_some() {
         return None;
@@ -26,7 +26,7 @@ pub fn creation<B>(request: &Request<B>, files: &FilesBelow) -> Option<Uri> {
 
 /// Puts `server` before the path of a new upload. That is the base path, or for these clients, which do not
 /// complete the address themselves, the URL of this server.
-pub fn with_address_below(mut response: Response, server: &str) -> Response {
+pub(crate) fn with_address_below(mut response: Response, server: &str) -> Response {
     if server.is_empty() {
         return response;
     }

@@ -33,7 +33,7 @@ const LISTED_BYTES: usize = 256;
 const ESCAPED_MAX_BYTES: usize = 5;
 
 /// Answers requests of one caller about uploads.
-pub struct Uploads<'a> {
+pub(crate) struct Uploads<'a> {
     /// Starts uploads, and receives their pieces.
     pub api: &'a Api,
     /// Publishes the files.
@@ -50,7 +50,7 @@ pub struct Uploads<'a> {
 
 impl Uploads<'_> {
     /// Answers a request about `place`.
-    pub async fn answer<B>(&self, place: UploadPlace, request: Request<B>) -> Response
+    pub(crate) async fn answer<B>(&self, place: UploadPlace, request: Request<B>) -> Response
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,

@@ -27,7 +27,7 @@ const ALGORITHMS: [Algorithm; 9] = [
 ];
 
 /// What a valid token is for.
-pub struct TokenPurpose<'a> {
+pub(crate) struct TokenPurpose<'a> {
     /// Has the keys of the provider.
     pub provider: &'a CoreProviderMetadata,
     /// The id of this server.
@@ -40,7 +40,7 @@ pub struct TokenPurpose<'a> {
 
 /// Why a token is refused.
 #[derive(Debug, PartialEq, Eq)]
-pub enum TokenFault {
+pub(crate) enum TokenFault {
     /// No known key has signed it. The provider may have new ones.
     Unsigned,
     /// It is for something else, or damaged.
@@ -49,7 +49,7 @@ pub enum TokenFault {
 
 impl TokenFault {
     /// Returns the reason as text.
-    pub fn what(&self) -> &'static str {
+    pub(crate) fn what(&self) -> &'static str {
         match self {
             Self::Unsigned => "no key of the provider has signed the token",
             Self::Invalid(why) => why,
@@ -59,7 +59,7 @@ impl TokenFault {
 
 /// What a token says about a person.
 #[derive(Debug, Deserialize)]
-pub struct Person {
+pub(crate) struct Person {
     /// The id at the provider.
     #[serde(rename = "sub")]
     pub subject: String,
@@ -95,18 +95,18 @@ struct Head {
 
 impl Person {
     /// Returns the e-mail address, verified or not.
-    pub fn email(&self) -> Option<&str> {
+    pub(crate) fn email(&self) -> Option<&str> {
         self.email.as_str()
     }
 
     /// Returns true if the provider has verified the address.
-    pub fn has_verified_email(&self) -> bool {
+    pub(crate) fn has_verified_email(&self) -> bool {
         // Some providers write it as text.
         self.email_verified == true || self.email_verified == "true"
     }
 
     /// Returns the name that the person uses at the provider.
-    pub fn name(&self) -> Option<&str> {
+    pub(crate) fn name(&self) -> Option<&str> {
         self.preferred_username.as_str()
     }
 }
@@ -116,7 +116,7 @@ impl TokenPurpose<'_> {
     ///
     /// # Errors
     /// The reason for refusing the token.
-    pub fn person(&self, token: &str) -> Result<Person, TokenFault> {
+    pub(crate) fn person(&self, token: &str) -> Result<Person, TokenFault> {
         let damaged = || TokenFault::Invalid("the token is damaged");
         let (signed, signature) = token.rsplit_once('.').ok_or_else(damaged)?;
         let (head, claims) = signed.split_once('.').ok_or_else(damaged)?;

@@ -13,7 +13,7 @@ use larder_team::Team;
 
 /// Returns a paragraph with a link for a log-in with the provider, after which the browser goes to the path
 /// `to`. Returns nothing if there is no provider. The path must need no escape in a query.
-pub fn link(team: &Team, to: &str) -> String {
+pub(crate) fn link(team: &Team, to: &str) -> String {
     let Some(label) = team.provider().map(escaped) else { return String::new() };
     // On another host than the public one, the browser would not find its cookie when it comes back.
     let address = team.link(PROVIDER_LOG_IN);

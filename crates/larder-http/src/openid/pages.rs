@@ -37,7 +37,7 @@ const TARGET_MAX_BYTES: usize = 2 << 10;
 
 /// The service for these pages.
 #[derive(Clone)]
-pub struct ProviderPages {
+pub(crate) struct ProviderPages {
     auth: Arc<Auth>,
     guard: Arc<RequestGuard>,
     provider: Arc<Provider>,

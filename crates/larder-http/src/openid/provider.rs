@@ -53,8 +53,9 @@ pub struct ProviderSettings {
     pub allows_sign_up: bool,
 }
 
+/// An OpenID provider, with what is known of it.
 pub struct Provider {
-    pub settings: ProviderSettings,
+    pub(crate) settings: ProviderSettings,
     web: WebClient,
     known: Mutex<ProviderDescription>,
 }
@@ -68,7 +69,7 @@ struct ProviderDescription {
 }
 
 /// A log-in for which a browser went to the provider. It fits only one answer.
-pub struct PendingLogIn {
+pub(crate) struct PendingLogIn {
     /// The state that the browser has to bring back.
     pub state: String,
     nonce: Nonce,
@@ -106,7 +107,7 @@ impl Provider {
     ///
     /// # Errors
     /// `Unavailable` if the provider does not describe itself, and if it names forbidden addresses.
-    pub fn begin(&self) -> Result<(String, PendingLogIn)> {
+    pub(crate) fn begin(&self) -> Result<(String, PendingLogIn)> {
         let client = self.client(&*self.metadata(false)?);
         let flow = CoreAuthenticationFlow::AuthorizationCode;
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
@@ -124,7 +125,7 @@ impl Provider {
     /// # Errors
     /// `Denied` if the provider does not confirm the log-in with valid tokens; `Unavailable` if it does not
     /// describe itself.
-    pub fn identity(&self, code: String, begun: PendingLogIn) -> Result<ConfirmedIdentity> {
+    pub(crate) fn identity(&self, code: String, begun: PendingLogIn) -> Result<ConfirmedIdentity> {
         let metadata = self.metadata(false)?;
         let client = self.client(&metadata);
         let Tokens { access_token, id_token } = self.tokens(&client, code, begun.verifier)?;

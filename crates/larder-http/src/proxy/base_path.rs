@@ -24,21 +24,21 @@ const OWN: [&str; 12] = [
 
 /// A path without a slash at its end, or nothing. It has only characters that need no escape anywhere.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BasePath(String);
+pub(crate) struct BasePath(String);
 
 impl BasePath {
     /// Returns the base path of the request with these extensions. Its URL does not contain it any more.
-    pub fn of(request: &Extensions) -> &str {
+    pub(crate) fn of(request: &Extensions) -> &str {
         request.get::<Self>().map_or("", Self::as_str)
     }
 
     /// Returns the path as text.
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
     /// Returns `path` without this path at its beginning, or `None` if it is elsewhere.
-    pub fn inner(&self, path: &str) -> Option<String> {
+    pub(crate) fn inner(&self, path: &str) -> Option<String> {
         let rest = path.strip_prefix(self.as_str())?;
         if rest.starts_with('/') {
             return Some(rest.to_owned());
@@ -68,6 +68,11 @@ impl FromStr for BasePath {
             None => Ok(Self(path.to_owned())),
         }
     }
+}
+
+/// Returns true if `path` is `top`, or lies in it.
+pub(crate) fn is_below(path: &str, top: &str) -> bool {
+    path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 #[cfg(test)]

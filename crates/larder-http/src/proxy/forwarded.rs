@@ -14,12 +14,12 @@ const FORWARDED: &str = "forwarded";
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// Returns true if a proxy has recorded the address of its client.
-pub fn names_client(headers: &HeaderMap) -> bool {
+pub(crate) fn names_client(headers: &HeaderMap) -> bool {
     headers.contains_key(FORWARDED_FOR) || headers.contains_key(FORWARDED)
 }
 
 /// Returns the recorded addresses from the end of the list, up to one that is not an address.
-pub fn addresses(headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn addresses(headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
     let mut listed = entries(headers, FORWARDED_FOR);
     if listed.is_empty() {
         let elements = entries(headers, FORWARDED);
@@ -29,18 +29,18 @@ pub fn addresses(headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
 }
 
 /// Returns the host that the client requested from the first of `proxies` trusted proxies.
-pub fn host(headers: &HeaderMap, proxies: usize) -> Option<String> {
+pub(crate) fn host(headers: &HeaderMap, proxies: usize) -> Option<String> {
     recorded(headers, "x-forwarded-host", "host", proxies)
 }
 
 /// Returns true if the client used HTTPS, or `None` if its proxy does not say that.
-pub fn is_https(headers: &HeaderMap, proxies: usize) -> Option<bool> {
+pub(crate) fn is_https(headers: &HeaderMap, proxies: usize) -> Option<bool> {
     let scheme = recorded(headers, "x-forwarded-proto", "proto", proxies)?;
     Some(scheme.eq_ignore_ascii_case("https"))
 }
 
 /// Returns the prefix that a proxy has removed from the path.
-pub fn prefix(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn prefix(headers: &HeaderMap) -> Option<&str> {
     headers.get("x-forwarded-prefix")?.to_str().ok()
 }
 

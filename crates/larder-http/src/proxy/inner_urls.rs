@@ -9,7 +9,7 @@ use http::{HeaderValue, Request, Uri};
 /// Removes `base` from the URLs of a request, unless the proxy has done that, and keeps it for
 /// [`BasePath::of`]. URLs in headers also lose the public host: they are compared with Host, and the proxy
 /// may have sent another name there.
-pub fn convert<B>(request: &mut Request<B>, base: BasePath, public_url: Option<&PublicUrl>) {
+pub(crate) fn convert<B>(request: &mut Request<B>, base: BasePath, public_url: Option<&PublicUrl>) {
     if let Some(uri) = inner_uri(request.uri(), &base) {
         *request.uri_mut() = uri;
     }
@@ -50,7 +50,7 @@ fn inner_url(text: &str, base: &BasePath, public_url: Option<&PublicUrl>) -> Str
 
 /// Splits a URL before its path. The origin of a path alone is empty. Newer desktop clients of Nextcloud also
 /// encode the colons before the path.
-pub fn split_origin(url: &str) -> (&str, &str) {
+pub(crate) fn split_origin(url: &str) -> (&str, &str) {
     let behind = |mark: &str| {
         let (scheme, rest) = url.split_once(mark)?;
         matches!(scheme, "http" | "https").then_some(rest)

@@ -9,11 +9,11 @@
 //! - `inner_urls` removes that path from the URLs of requests.
 //! - `request_client` names requests and their clients, for the audit log.
 
-pub mod base_path;
-pub mod forwarded;
-pub mod inner_urls;
+pub(crate) mod base_path;
+pub(crate) mod forwarded;
+pub(crate) mod inner_urls;
 pub mod public_url;
-pub mod request_client;
+pub(crate) mod request_client;
 
 use http::header::{self, HeaderMap, HeaderName};
 use larder_core::{Error, Result};
@@ -82,7 +82,7 @@ pub struct Proxies(Vec<Network>);
 
 /// The client that sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Client {
+pub(crate) struct Client {
     /// Address of the client, as far as it can be trusted.
     pub address: IpAddr,
     /// Number of trusted proxies that the request came through.
@@ -98,12 +98,12 @@ impl Proxies {
     }
 
     /// Returns true if `peer` is a trusted proxy.
-    pub fn contain(&self, peer: IpAddr) -> bool {
+    pub(crate) fn contain(&self, peer: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(peer))
     }
 
     /// Returns the client of a request with these headers on a connection from `peer`.
-    pub fn client(&self, peer: IpAddr, headers: &HeaderMap) -> Client {
+    pub(crate) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> Client {
         let peer = peer.to_canonical();
         if !self.contain(peer) {
             let is_forwarded = || ADDED_BY_PROXIES.iter().any(|name| headers.contains_key(name));
@@ -124,7 +124,7 @@ impl Proxies {
 
 impl Client {
     /// Returns true if the request came through a trusted proxy.
-    pub fn is_proxied(&self) -> bool {
+    pub(crate) fn is_proxied(&self) -> bool {
         self.proxies > 0
     }
 }

@@ -24,12 +24,12 @@ impl PublicUrl {
     }
 
     /// Returns the path below which clients find the server.
-    pub fn base(&self) -> &BasePath {
+    pub(crate) fn base(&self) -> &BasePath {
         &self.base
     }
 
     /// Returns true if clients use TLS.
-    pub fn is_https(&self) -> bool {
+    pub(crate) fn is_https(&self) -> bool {
         self.url.starts_with("https:")
     }
 }
@@ -60,7 +60,7 @@ impl fmt::Display for PublicUrl {
 
 /// Returns true if `origin`, such as `https://drive.example`, is that of `host`. The scheme is ignored,
 /// because a proxy may terminate TLS.
-pub fn is_of_host(origin: &str, host: &Authority) -> bool {
+pub(crate) fn is_of_host(origin: &str, host: &Authority) -> bool {
     let authority = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
     let Some(origin) = authority.and_then(|text| text.parse::<Authority>().ok()) else { return false };
     let port = |authority: &Authority| authority.port_u16().filter(|port| !matches!(port, 80 | 443));

@@ -10,10 +10,10 @@ use std::sync::{Arc, LazyLock};
 
 /// The header with the id of a request. The server sets it in the request, whatever the client has sent, and
 /// in the answer.
-pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Returns the id of a new request: 16 hexadecimal digits.
-pub fn new_request_id() -> HeaderValue {
+pub(crate) fn new_request_id() -> HeaderValue {
     static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     // Hashed, because plain numbers would show each client how many requests others send.
@@ -22,7 +22,7 @@ pub fn new_request_id() -> HeaderValue {
 }
 
 /// Describes the client at `address` that has sent a request with these headers.
-pub fn described(address: IpAddr, headers: &HeaderMap) -> Arc<RequestClient> {
+pub(crate) fn described(address: IpAddr, headers: &HeaderMap) -> Arc<RequestClient> {
     let bytes = |name: &HeaderName| headers.get(name).map_or(&b""[..], HeaderValue::as_bytes);
     let request = String::from_utf8_lossy(bytes(&REQUEST_ID));
     Arc::new(RequestClient::new(address, bytes(&header::USER_AGENT), &request))

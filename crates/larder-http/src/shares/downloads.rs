@@ -29,7 +29,7 @@ type Hash = [u8; 32];
 
 /// What a response is a part of.
 #[derive(Clone, Copy)]
-pub struct DownloadKey {
+pub(crate) struct DownloadKey {
     /// A hash of the link and the content.
     content: Hash,
     /// A hash of these and the address.
@@ -38,7 +38,7 @@ pub struct DownloadKey {
 
 /// The downloads that were counted, and what was sent of the others.
 #[derive(Default)]
-pub struct Downloads {
+pub(crate) struct Downloads {
     /// By [`DownloadKey::client`].
     begun: Mutex<HashMap<Hash, Tick>>,
     /// By [`DownloadKey::content`].
@@ -48,7 +48,7 @@ pub struct Downloads {
 }
 
 /// Returns the download that a response belongs to, or `None` for a page.
-pub fn part_of(link: &ShareLink, client: IpAddr, headers: &HeaderMap) -> Option<DownloadKey> {
+pub(crate) fn part_of(link: &ShareLink, client: IpAddr, headers: &HeaderMap) -> Option<DownloadKey> {
     // Only files and archives are attachments.
     headers.get(header::CONTENT_DISPOSITION)?;
     let tag = headers.get(header::ETAG).map_or(&b""[..], HeaderValue::as_bytes);
@@ -56,7 +56,7 @@ pub fn part_of(link: &ShareLink, client: IpAddr, headers: &HeaderMap) -> Option<
 }
 
 /// Returns the size of the file that a response is from, or 0 if it does not say it.
-pub fn size_of(headers: &HeaderMap) -> u64 {
+pub(crate) fn size_of(headers: &HeaderMap) -> u64 {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let whole = text(header::CONTENT_RANGE).and_then(|range| range.rsplit('/').next());
     whole.or_else(|| text(header::CONTENT_LENGTH)).and_then(|size| size.parse().ok()).unwrap_or_default()
@@ -73,7 +73,7 @@ impl DownloadKey {
 impl Downloads {
     /// Returns a body that calls `count` once more than half of a file of `size_bytes` was sent. If that
     /// returns false, because other downloads were faster, the body ends there with an error.
-    pub fn counted<C, F>(
+    pub(crate) fn counted<C, F>(
         self: Arc<Self>,
         body: Body,
         download: DownloadKey,
@@ -114,7 +114,7 @@ impl Downloads {
     }
 
     /// Returns true if a download was counted within a day.
-    pub fn has_begun(&self, download: &DownloadKey) -> bool {
+    pub(crate) fn has_begun(&self, download: &DownloadKey) -> bool {
         self.begun.lock().get(&download.client).is_some_and(|at| tick().since(*at) < DAY)
     }
 
@@ -122,7 +122,7 @@ impl Downloads {
     ///
     /// # Errors
     /// Errors of `count`; `Unavailable` if the request was cancelled before.
-    pub fn begin(
+    pub(crate) fn begin(
         &self,
         id: &str,
         download: DownloadKey,

@@ -18,7 +18,7 @@ const ADDED: &str = "added=";
 ///
 /// # Errors
 /// `NotFound` for everything in the folder.
-pub async fn answer(
+pub(crate) async fn answer(
     service: &ShareService,
     request: Request<RequestBody>,
     shared: SharedNode,
@@ -61,7 +61,7 @@ pub async fn answer(
 }
 
 /// Answers a request about a link that has got all files that it takes.
-pub fn full() -> Response {
+pub(crate) fn full() -> Response {
     let content = "<h1>This link takes no more files</h1>\n\
                    <p>It has got as many as it may. Ask for a new one where you got it.</p>\n";
     page(StatusCode::FORBIDDEN, content)

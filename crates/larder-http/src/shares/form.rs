@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 /// A form that is arriving.
-pub struct Form(Arc<Mutex<ArrivingForm>>);
+pub(crate) struct Form(Arc<Mutex<ArrivingForm>>);
 
 /// The content of the present file. It has to be read, or dropped, before the next one.
-pub struct FileContent(Arc<Mutex<ArrivingForm>>);
+pub(crate) struct FileContent(Arc<Mutex<ArrivingForm>>);
 
 /// A form whose parts are read while they arrive.
 struct ArrivingForm {
@@ -30,7 +30,7 @@ impl Form {
     ///
     /// # Errors
     /// `Invalid` if that is not a form.
-    pub fn new(content_type: &str, body: RequestBody) -> Result<Self> {
+    pub(crate) fn new(content_type: &str, body: RequestBody) -> Result<Self> {
         let form = Multipart::new(content_type)?;
         Ok(Self(Arc::new(Mutex::new(ArrivingForm { body, form, is_at_part: false }))))
     }
@@ -39,12 +39,12 @@ impl Form {
     ///
     /// # Errors
     /// `Invalid` for a damaged form, and if the connection breaks.
-    pub async fn next_file(&self) -> Result<Option<String>> {
+    pub(crate) async fn next_file(&self) -> Result<Option<String>> {
         poll_fn(|context| self.0.lock().poll_file(context)).await
     }
 
     /// Returns the content of the file whose name was returned last.
-    pub fn content(&self) -> FileContent {
+    pub(crate) fn content(&self) -> FileContent {
         FileContent(self.0.clone())
     }
 }

@@ -35,7 +35,7 @@ use std::sync::Arc;
 use tracing::Span;
 
 /// The prefix of the paths of share links.
-pub const PREFIX: &str = "/s";
+pub(crate) const PREFIX: &str = "/s";
 /// The most threads that work for share links. They have their own, so that users do not wait for strangers.
 const JOBS: usize = 32;
 
@@ -60,12 +60,12 @@ impl Shares {
     ///
     /// # Errors
     /// `NotFound` for a link that opens nothing; errors of the catalog.
-    pub fn link(&self, path: &str) -> Result<ShareLink> {
+    pub(crate) fn link(&self, path: &str) -> Result<ShareLink> {
         self.auth.team().share_link(secret_of(path))
     }
 
     /// Answers a request of `client` about `link`. Its bytes are charged to the link.
-    pub async fn answer(
+    pub(crate) async fn answer(
         &self,
         request: Request<RequestBody>,
         link: Result<ShareLink>,

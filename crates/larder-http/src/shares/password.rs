@@ -1,7 +1,8 @@
 //! The password of a link. Browsers send it with a form and get a cookie for it; programs send it by Basic
 //! authentication, with any name. Attempts are limited as for log-ins.
 
-use crate::auth::basic::{Auth, credentials};
+use crate::auth::basic::Auth;
+use crate::auth::basic_header::credentials;
 use crate::auth::cookie;
 use crate::auth::refusal::{Refusal, refused};
 use crate::browser::RequestGuard;
@@ -33,7 +34,7 @@ const FORM: &[u8] = b"application/x-www-form-urlencoded";
 const KNOWN_MAX: usize = 4096;
 
 /// Checks the passwords of links.
-pub struct Passwords {
+pub(crate) struct Passwords {
     auth: Arc<Auth>,
     /// Knows if a request came by HTTPS.
     guard: Arc<RequestGuard>,
@@ -46,7 +47,7 @@ pub struct Passwords {
 
 impl Passwords {
     /// Checks passwords for the team of `auth`.
-    pub fn new(auth: Arc<Auth>, guard: Arc<RequestGuard>) -> Self {
+    pub(crate) fn new(auth: Arc<Auth>, guard: Arc<RequestGuard>) -> Self {
         Self { key: auth.random.array(), auth, guard, known: Mutex::default() }
     }
 
@@ -55,7 +56,7 @@ impl Passwords {
     ///
     /// # Errors
     /// `Unknown` for a wrong password; a [`Refusal`] after too many attempts, or from a busy server.
-    pub async fn is_known(
+    pub(crate) async fn is_known(
         &self,
         link: &Arc<ShareLink>,
         headers: &HeaderMap,
@@ -71,7 +72,7 @@ impl Passwords {
     }
 
     /// Answers a request without the password: with the form, or, if it is the form, with the cookie.
-    pub async fn ask(
+    pub(crate) async fn ask(
         &self,
         request: Request<RequestBody>,
         link: &Arc<ShareLink>,
@@ -149,7 +150,7 @@ impl Passwords {
 }
 
 /// Returns true if a request is the form with the password. Nothing else behind a link has its media type.
-pub fn sends_password<B>(request: &Request<B>) -> bool {
+pub(crate) fn sends_password<B>(request: &Request<B>) -> bool {
     let media = request.headers().get(header::CONTENT_TYPE);
     request.method() == Method::POST && media.is_some_and(|media| media.as_bytes().starts_with(FORM))
 }

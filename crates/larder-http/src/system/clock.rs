@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Returns the nanoseconds since the first call in this process.
-pub fn tick() -> Tick {
+pub(crate) fn tick() -> Tick {
     Tick(u64::try_from(START.elapsed().as_nanos()).unwrap_or(u64::MAX))
 }
 
 /// Returns the instant of a tick, for tokio's timers.
-pub fn instant(tick: Tick) -> tokio::time::Instant {
+pub(crate) fn instant(tick: Tick) -> tokio::time::Instant {
     (*START + Duration::from_nanos(tick.0)).into()
 }
 
@@ -37,7 +37,7 @@ pub fn week_minute() -> WeekMinute {
 }
 
 /// Returns when the local clock will show the minute that is `minutes` after the present one.
-pub fn minutes_later(minutes: u16) -> Timestamp {
+pub(crate) fn minutes_later(minutes: u16) -> Timestamp {
     minutes_after(&now(), minutes)
 }
 
@@ -51,7 +51,7 @@ fn minutes_after(time: &ZonedDateTime, minutes: u16) -> Timestamp {
 }
 
 /// Returns how long the current minute still lasts, at least 1 ms.
-pub fn until_next_minute() -> Duration {
+pub(crate) fn until_next_minute() -> Duration {
     let now = now();
     let passed =
         Duration::new(u64::try_from(now.second()).unwrap_or(0), now.subsec_nanosecond().unsigned_abs());

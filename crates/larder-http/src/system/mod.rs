@@ -5,11 +5,11 @@ pub mod clock;
 
 /// A source of unpredictable bytes. The program passes it in.
 #[derive(Clone, Copy)]
-pub struct Random(pub fn(&mut [u8]));
+pub(crate) struct Random(pub fn(&mut [u8]));
 
 impl Random {
     /// Returns a random array.
-    pub fn array<const N: usize>(self) -> [u8; N] {
+    pub(crate) fn array<const N: usize>(self) -> [u8; N] {
         let mut bytes = [0; N];
         self.0(&mut bytes);
         bytes
@@ -18,7 +18,7 @@ impl Random {
 
 #[cfg(test)]
 /// Fills `bytes` with others at each call.
-pub fn counted(bytes: &mut [u8]) {
+pub(crate) fn counted(bytes: &mut [u8]) {
     use std::sync::atomic::{AtomicU64, Ordering};
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);

@@ -9,14 +9,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The protocol of a certificate authority. Its connections carry no data.
-pub const PROTOCOL: &[u8] = b"acme-tls/1";
+pub(crate) const PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// The certificates that prove names to an authority, by name in lower case.
-pub type Challenges = Mutex<HashMap<String, Arc<CertifiedKey>>>;
+pub(crate) type Challenges = Mutex<HashMap<String, Arc<CertifiedKey>>>;
 
 /// All certificates of a server.
 #[derive(Debug)]
-pub struct Certificates {
+pub(crate) struct Certificates {
     /// The one for clients.
     pub own: Arc<CertifiedKey>,
     /// Those for an authority.

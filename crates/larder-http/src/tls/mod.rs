@@ -5,9 +5,9 @@
 //! so no process-wide provider is needed.
 
 pub mod acme;
-pub mod challenges;
+pub(crate) mod challenges;
 pub mod self_signed;
-pub mod validity;
+pub(crate) mod validity;
 
 use acme::AcmeSettings;
 use challenges::{Certificates, Challenges, PROTOCOL};

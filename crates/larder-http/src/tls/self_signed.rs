@@ -34,7 +34,7 @@ pub fn files(data: &Path, known: Vec<String>) -> Result<TlsFiles> {
 }
 
 /// A certificate and its key, in PEM.
-pub struct NewCertificate {
+pub(crate) struct NewCertificate {
     pub cert: String,
     pub key: String,
 }
@@ -43,7 +43,7 @@ pub struct NewCertificate {
 ///
 /// # Errors
 /// `Internal` if the library for certificates fails.
-pub fn make(known: Vec<String>) -> Result<NewCertificate> {
+pub(crate) fn make(known: Vec<String>) -> Result<NewCertificate> {
     sign(known).map_err(|e| Error::internal("cannot make a certificate").with_source(e))
 }
 

@@ -18,13 +18,15 @@ const LONG_LENGTH: u8 = 0x80;
 /// The time in which a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
+    /// Its first moment.
     pub start: Timestamp,
+    /// Its last moment.
     pub end: Timestamp,
 }
 
 impl Validity {
     /// Reads the validity of a certificate in DER. Returns `None` if it cannot be read.
-    pub fn of(certificate: &[u8]) -> Option<Self> {
+    pub(crate) fn of(certificate: &[u8]) -> Option<Self> {
         let mut signed = Values(certificate).sequence()?.sequence()?;
         let (first, _) = signed.next()?;
         if first == VERSION {

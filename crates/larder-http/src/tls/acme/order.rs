@@ -45,7 +45,7 @@ impl HttpClient for Requests {
 ///
 /// # Errors
 /// Errors of the authority, and from reaching it.
-pub async fn register(client: WebClient, settings: &AcmeSettings) -> Result<Value, Error> {
+pub(crate) async fn register(client: WebClient, settings: &AcmeSettings) -> Result<Value, Error> {
     let contact = settings.email.as_ref().map(|address| format!("mailto:{address}"));
     let contact: Vec<&str> = contact.as_deref().into_iter().collect();
     let account = NewAccount {
@@ -63,7 +63,7 @@ pub async fn register(client: WebClient, settings: &AcmeSettings) -> Result<Valu
 ///
 /// # Errors
 /// Errors of the authority, and from reaching it.
-pub async fn order(
+pub(crate) async fn order(
     client: WebClient,
     credentials: Value,
     domains: &[String],
