@@ -28,23 +28,20 @@ mod logins;
 mod members;
 mod passwords;
 mod projects;
-mod quota;
 mod records;
 mod removal;
 mod schedules;
 mod shares;
 mod sweeps;
-mod token_uses;
 mod tokens;
 mod transfers;
 mod upgrade;
 mod uploads;
-mod visible_projects;
 
-pub use access::{HOME, PRESENCE, ProjectAction, ProjectHandle, permit};
-pub use accounts::{ADMIN, NewUser, UserChange};
+pub use access::{HOME, ProjectAction, ProjectHandle, VisibleProject, permit};
+pub use accounts::{ADMIN, NewPassword, NewUser, UserChange, WRONG_CODE, WRONG_PASSWORD};
 pub use audit::AuditFilter;
-pub use callers::{AccountStamp, Caller, OPERATOR, Proof, SERVER, STRANGER};
+pub use callers::{AccountStamp, Caller, OPERATOR, PRESENCE, Proof, SERVER, STRANGER};
 pub use cursor::Sealer;
 pub use holders::{HolderConnection, ListedHolder};
 pub use idempotency::{FirstAnswer, MultiStepRequest, RepeatableRequest, RequestName, StepIds};
@@ -53,7 +50,7 @@ pub use logins::{
     ConfirmedIdentity, ListedSession, LogInLink, NewPasskey, PREFERENCES_MAX_BYTES, TotpSecret,
 };
 pub use members::{ChangedMember, NewMember};
-pub use passwords::{NewPassword, PASSWORD_MAX_BYTES, WRONG_CODE, WRONG_PASSWORD, generated_password};
+pub use passwords::{PASSWORD_MAX_BYTES, generated_password};
 pub use projects::{ListedProject, NewProject, ProjectChange};
 pub use records::{
     Account, AccountState, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerHistory, GuardRecord,
@@ -69,23 +66,22 @@ pub use transfers::{NewTransfer, TransferFilter, TransferNews, TransferReport, T
 pub use uploads::{
     NewUpload, NumberedPiece, PieceWriter, Pieces, UploadDestination, UploadSettings, UploadStatus,
 };
-pub use visible_projects::VisibleProject;
 
+use access::OwnProjects;
 use cache::Cache;
 use callers::Identity;
+use callers::TokenUses;
+use drives::QuotaShare;
 use holders::Holders;
-use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
+use larder_core::{Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::{Clock, Drive, KeyedLocks, retry_on_conflict};
 use larder_store::ProjectStore;
 use logins::LogInLinks;
 use parking_lot::Mutex;
-use quota::QuotaShare;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
-use token_uses::TokenUses;
 use transfers::RunningTransfers;
 use uploads::Writers;
-use visible_projects::OwnProjects;
 
 const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
 /// How long events of the audit log are kept by default: a year.
@@ -220,27 +216,6 @@ impl Team {
     /// Returns the records of the server.
     pub fn records(&self) -> &Records {
         &self.records
-    }
-
-    /// Waits until all earlier commits are durable. An answer that relies on the commit of another request
-    /// needs that: the other one may still wait for the disk, after its client has lost the connection.
-    ///
-    /// # Errors
-    /// Errors of the disk.
-    fn settle(&self) -> Result<()> {
-        self.home.chunks().sync()
-    }
-
-    /// Returns the time by which tokens, sessions, invitations and links end. After a server was off for
-    /// weeks, its clock is too far ahead to be accepted. What has ended by this clock is refused, but not
-    /// removed.
-    fn latest_now(&self) -> Timestamp {
-        self.clock.now().max(self.home.known_now())
-    }
-
-    /// Returns the time that is `length_ns` nanoseconds from now.
-    fn end_after(&self, length_ns: i64) -> Timestamp {
-        Timestamp(self.home.known_now().0.saturating_add(length_ns))
     }
 
     /// Returns the display name of the OpenID provider with which people can log in, if there is one.

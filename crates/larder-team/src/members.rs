@@ -7,12 +7,12 @@ use crate::access::{ProjectAction, permit};
 use crate::callers::Caller;
 use crate::records::{
     Account, AuditEvent, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, UnknownFields,
-    Versioned,
+    Versioned, of_project,
 };
 use crate::{Team, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Role};
 use larder_store::CatalogChange;
-use larder_store::catalog::{RecordCursor, RecordRange, RecordTable};
+use larder_store::catalog::{RecordCursor, RecordTable};
 
 /// The most members of a project.
 const MEMBERS_MAX: u64 = 10_000;
@@ -274,14 +274,6 @@ impl Team {
         }
     }
 
-    /// Returns the record of a member.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn member(&self, project: ProjectNumber, user: &str) -> Result<Option<Versioned<Member>>> {
-        self.records.find(&Member::key_of(project, user))
-    }
-
     /// Returns the member that an entry of a project's change feed is about, or `None` if it is about
     /// something else.
     ///
@@ -337,11 +329,6 @@ pub(crate) fn change_role(
         None => changes.remove(seen),
     }
     Ok(())
-}
-
-/// Returns the range of the members of a project.
-pub(crate) fn of_project(project: ProjectNumber) -> RecordRange {
-    RecordRange::StartsWith(Project::key_of(project))
 }
 
 /// Returns the error for the last owner of `projects`.

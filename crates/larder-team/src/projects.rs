@@ -1,15 +1,16 @@
 //! Projects: adds, changes, lists, deletes and restores them. `members` changes who is in them, and `access`
 //! decides what members may do.
 
-use crate::access::{ProjectAction, permit, unknown_project};
+use crate::access::{ID_LETTERS, ProjectAction, permit};
 use crate::callers::Caller;
-use crate::passwords::{are_random_letters, random_letters};
+use crate::passwords::random_letters;
 use crate::records::{
     AuditEvent, FormerHistory, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, Versioned,
-    names_of_changed,
+    names_of_changed, unknown_project,
 };
 use crate::{DAY_NS, Team, retry};
 use larder_core::{Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
+use larder_protocol::QuotaSpace;
 use larder_store::catalog::{RecordCursor, RecordRange};
 
 /// The longest name of a project, in bytes. A number may follow it where a member sees it.
@@ -20,8 +21,6 @@ const PROJECTS_MAX: u64 = 10_000;
 const RESTORABLE_NS: i64 = 30 * DAY_NS;
 /// The grace period before a shorter retention of the history applies: 7 days.
 const HISTORY_GRACE_NS: i64 = 7 * DAY_NS;
-/// Random characters in the id of a project, of 5 bits each. A `p` is before them.
-const ID_LETTERS: usize = 15;
 /// The guard that counts the projects besides `home`.
 pub(crate) const PROJECTS: &str = "projects";
 /// The guard whose count is the last number of a project. Numbers are never reused.
@@ -309,18 +308,27 @@ impl Team {
         Ok(found.map(|kept| kept.record).filter(|project| !project.is_purged).map(|project| project.id))
     }
 
-    /// Returns the record of a project in any state.
+    /// Returns the space that the caller's user can fill. With a quota, that is in the projects that count
+    /// against it. Without one, and for guests, whose quota is 0, it is in all projects of the user.
     ///
     /// # Errors
-    /// `NotFound`; `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn project(&self, number: ProjectNumber) -> Result<Versioned<Project>> {
-        self.records.find(&Project::key_of(number))?.ok_or_else(unknown_project)
+    /// `Corrupt` for a damaged record; errors of the catalog and the disk.
+    pub fn space_of(&self, by: &Caller) -> Result<QuotaSpace> {
+        let mut used_bytes: u64 = 0;
+        let mut left_bytes: u64 = 0;
+        if let Some(quota_bytes) = self.user(&by.user)?.record.quota_bytes.filter(|bytes| *bytes > 0) {
+            used_bytes = self.used_by(&by.user)?;
+            left_bytes = quota_bytes.saturating_sub(used_bytes);
+        } else {
+            let projects = self.visible_projects(by)?;
+            // One that cannot be read must not keep the user from the others.
+            for usage in projects.iter().filter_map(|project| self.drive(project.number).ok()?.usage().ok()) {
+                used_bytes = used_bytes.saturating_add(usage.used_bytes);
+                left_bytes = left_bytes.saturating_add(usage.available_bytes);
+            }
+        }
+        Ok(QuotaSpace { used_bytes, available_bytes: left_bytes.min(self.home.free_bytes()?) })
     }
-}
-
-/// Returns true if `text` has the form of the id of a project, whether or not a project has this id.
-pub(crate) fn may_be_id(text: &str) -> bool {
-    text.strip_prefix('p').is_some_and(|letters| are_random_letters(letters, ID_LETTERS))
 }
 
 /// Returns the name of a project as text.

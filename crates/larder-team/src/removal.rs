@@ -4,12 +4,13 @@
 //! last owner. The data of the user is then removed in steps, and the account last: its name becomes free
 //! only when a later user can inherit nothing.
 
-use crate::accounts::{about_home, unknown};
+use crate::accounts::about_home;
 use crate::callers::Caller;
 use crate::logins::{forget_preferences, last_code_of};
 use crate::members::{change_role, last_owner};
 use crate::records::{
     Account, AccountState, GuardRecord, Member, Precondition, Project, RecordChanges, Stored, Versioned,
+    unknown_user,
 };
 use crate::{Team, retry};
 use larder_core::{Result, Role};
@@ -32,7 +33,8 @@ impl Team {
         by.must_be_admin()?;
         self.check_presence(by)?;
         retry(|| {
-            let Versioned { version, record: account } = self.account(name)?.ok_or_else(|| unknown(name))?;
+            let Versioned { version, record: account } =
+                self.account(name)?.ok_or_else(|| unknown_user(name))?;
             if account.state == AccountState::Leaving {
                 return Ok(());
             }
@@ -152,15 +154,6 @@ impl Team {
             changes.put(&project, Precondition::Version(version));
             self.records.commit(changes).map(|()| true)
         })
-    }
-
-    /// Returns the account of a user who is being removed. Returns `None` once the removal has ended, even if
-    /// a later user has the name.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn leaving(&self, name: &str) -> Result<Option<Versioned<Account>>> {
-        Ok(self.account(name)?.filter(|kept| kept.record.state == AccountState::Leaving))
     }
 
     /// Finishes interrupted removals of users.

@@ -2,9 +2,10 @@
 //! that it resumes after a crash without a list of jobs.
 
 use crate::callers::SERVER;
-use crate::members::of_project;
 use crate::projects::PROJECTS;
-use crate::records::{AuditEvent, Member, Precondition, Project, REMOVED_AT_ONCE, RecordChanges, Versioned};
+use crate::records::{
+    AuditEvent, Member, Precondition, Project, REMOVED_AT_ONCE, RecordChanges, Versioned, of_project,
+};
 use crate::{Team, retry};
 use larder_core::{ErrorKind, ProjectNumber, Result};
 use larder_store::catalog::RecordTable;

@@ -3,11 +3,10 @@
 //! A secret is 256 random bits and is shown once; only its hash is stored. A token has the present
 //! permissions of its user, within its own scope.
 
-use crate::access::unknown_project;
 use crate::callers::Caller;
 use crate::records::{
     AuditEvent, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Scopes, Stored, Token, TokenKind,
-    UnknownFields, Versioned,
+    UnknownFields, Versioned, unknown_project,
 };
 use crate::{Team, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
@@ -233,14 +232,6 @@ impl Team {
             (Err(error), Some(own)) if error.kind() == ErrorKind::NotFound => Ok(own.clone()),
             (found, _) => found,
         }
-    }
-
-    /// Returns true if there is a token with this id.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn has_token(&self, id: &[u8]) -> Result<bool> {
-        Ok(self.records.find_in::<Token>(Some(Token::BY_ID), id)?.is_some())
     }
 
     /// Renames a token.

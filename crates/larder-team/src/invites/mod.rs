@@ -8,12 +8,11 @@ mod accepted;
 
 pub use accepted::{Joined, SignUp};
 
-use crate::access::{ProjectAction, permit, unknown_project};
+use crate::access::{ProjectAction, permit};
 use crate::callers::{Caller, Proof};
-use crate::members::of_project;
 use crate::records::{
     Account, AuditEvent, Invite, Precondition, Prepared, Project, REMOVED_AT_ONCE, RecordChanges, RecordPage,
-    Token, UnknownFields, Versioned,
+    Token, UnknownFields, Versioned, of_project, unknown_project,
 };
 use crate::{DAY_NS, Team, retry};
 use larder_core::{Error, ProjectNumber, Result, Role, Timestamp};

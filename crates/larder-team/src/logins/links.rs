@@ -6,8 +6,7 @@
 
 use super::sessions::SessionStart;
 use crate::Team;
-use crate::access::PRESENCE;
-use crate::callers::Caller;
+use crate::callers::{Caller, PRESENCE};
 use crate::records::{BrowserSession, RecordChanges, RequestClient, Token};
 use larder_core::{Error, Result, Timestamp};
 use parking_lot::Mutex;

@@ -154,23 +154,6 @@ impl Team {
         self.open_session(&by, &SessionStart { passkey: Some(id), ..SessionStart::default() })
     }
 
-    /// Removes all passkeys of `account` for the admin `by`, as [`Account::forget_passkeys`] does.
-    ///
-    /// # Errors
-    /// `Denied` if that removes the admin's own second factor, and the request lacks the password.
-    pub(crate) fn end_passkeys(
-        &self,
-        by: &Caller,
-        changes: &mut RecordChanges,
-        account: &mut Account,
-    ) -> Result<()> {
-        if account.needs_passkey && account.name == by.user {
-            by.must_send_password()?;
-        }
-        account.forget_passkeys(changes);
-        Ok(())
-    }
-
     fn own_passkey(&self, account: &Account, id: &str) -> Result<Versioned<Passkey>> {
         let is_own = account.passkeys.iter().any(|own| own == id);
         let found = if is_own { self.records.find(id.as_bytes())? } else { None };

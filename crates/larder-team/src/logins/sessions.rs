@@ -5,18 +5,15 @@
 //! began is removed, and 30 days after its last use. A brief one, whose cookie a program keeps on its disk,
 //! ends after 10 minutes: the removal of a device does not end it.
 
-use crate::access::PRESENCE;
-use crate::callers::{Caller, Proof};
+use crate::callers::{Caller, PRESENCE, Proof};
 use crate::records::{
     BrowserSession, LastUse, Precondition, RecordChanges, Scopes, Stored, Token, UnknownFields, Versioned,
 };
-use crate::{DAY_NS, Team, retry};
+use crate::{Team, retry};
 use larder_core::{Error, Result, Timestamp};
 use larder_store::Durability;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
 
-/// How long a session lasts without use.
-const UNUSED_NS: i64 = 30 * DAY_NS;
 /// The most sessions of a user. A further one ends the oldest. Users who log in several times at once may
 /// have a few more.
 const SESSIONS_MAX: usize = 50;
@@ -120,21 +117,6 @@ impl Team {
         }))
     }
 
-    /// Returns the session with this key, unless it has ended.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn live_session(&self, key: &[u8]) -> Result<Option<BrowserSession>> {
-        let version = self.records.access_version();
-        let found: Option<BrowserSession> = self.live_sessions.find(key, version, |key| {
-            let found: Option<Versioned<BrowserSession>> = self.records.find(key)?;
-            let Some(Versioned { record: session, .. }) = found else { return Ok(None) };
-            let account = self.account(&session.user)?;
-            Ok(account.filter(|account| session.belongs_to(&account.record)).map(|_| session))
-        })?;
-        Ok(found.filter(|session| self.latest_now() < session.until))
-    }
-
     /// Returns the sessions of the caller's user, the oldest first.
     ///
     /// # Errors
@@ -200,35 +182,9 @@ impl Team {
         })
     }
 
-    /// Records the last use of a session, and extends its lifetime.
-    ///
-    /// # Errors
-    /// `Conflict` if it ends meanwhile; errors of the catalog.
-    pub(crate) fn store_session_use(&self, last: &LastUse) -> Result<()> {
-        let Some(kept): Option<Versioned<BrowserSession>> = self.records.find(&last.key)? else {
-            return Ok(());
-        };
-        let mut changes = RecordChanges::default();
-        let until = self.end_without_use();
-        // Each write of this record invalidates the access cache, so it happens at most once a day. A session
-        // that began while the clock was ahead gets an earlier end.
-        if kept.record.is_brief || until.0.abs_diff(kept.record.until.0) < DAY_NS.unsigned_abs() {
-            changes.expect(&kept);
-        } else {
-            changes.put(&BrowserSession { until, ..kept.record }, Precondition::Version(kept.version));
-        }
-        changes.put(last, Precondition::Any);
-        self.records.apply(changes, Durability::Process)
-    }
-
     /// Returns when a brief session ends that begins now.
     fn end_of_presence(&self) -> Timestamp {
         Timestamp(self.latest_now().0.saturating_add(PRESENCE.as_nanos() as i64))
-    }
-
-    /// Returns when a session ends that is used now, and never again.
-    fn end_without_use(&self) -> Timestamp {
-        Timestamp(self.latest_now().0.saturating_add(UNUSED_NS))
     }
 
     /// Returns the sessions of `user`, the oldest first, also those that have ended.

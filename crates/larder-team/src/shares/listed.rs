@@ -4,8 +4,7 @@ use super::context_of;
 use crate::Team;
 use crate::access::{ProjectAction, permit};
 use crate::callers::Caller;
-use crate::members::of_project;
-use crate::records::{LinkVisits, Member, RecordPage, ShareLink, Versioned};
+use crate::records::{LinkVisits, Member, RecordPage, ShareLink, Versioned, of_project};
 use larder_core::{DrivePath, Result, Role, existing};
 use larder_store::catalog::{RecordCursor, RecordRange};
 

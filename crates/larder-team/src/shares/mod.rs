@@ -14,15 +14,13 @@ pub use changed::ShareChange;
 pub use listed::ListedShare;
 pub use opened::OpenShare;
 
-use crate::access::{ProjectAction, permit, unknown_project};
+use crate::access::{ProjectAction, permit};
 use crate::callers::Caller;
-use crate::members::of_project;
-use crate::passwords;
 use crate::records::{
     AuditEvent, LinkVisits, Member, Precondition, Prepared, REMOVED_AT_ONCE, RecordChanges, ShareKind,
-    ShareLink, Stored, Token, UnknownFields, Versioned,
+    ShareLink, Stored, Token, UnknownFields, Versioned, of_project, unknown_project,
 };
-use crate::{Team, retry};
+use crate::{Team, passwords, retry};
 use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
 

@@ -5,7 +5,6 @@
 //! transfer moves no bytes by itself: receivers read files and chunks as usual.
 
 mod expiry;
-mod known_sources;
 mod progress;
 mod report;
 mod request;
@@ -188,11 +187,6 @@ impl Team {
     /// it.
     fn is_forgotten(&self, transfer: &Transfer) -> bool {
         transfer.file.state().has_ended() && has_come(&self.home, transfer.until)
-    }
-
-    /// Returns a transfer, also after its expiry, when the next sweep will remove it or let it fail.
-    fn stored_transfer(&self, key: &[u8]) -> Result<Option<Versioned<Transfer>>> {
-        self.records.find_in(None, key)
     }
 
     /// Completes a stored transfer with its latest progress, the devices that can be reached, and its expiry.

@@ -1,7 +1,6 @@
 //! The latest progress and the speed of transfers, in memory. Reports both to subscribers.
 
 use super::TransferStatus;
-use super::known_sources::KnownSources;
 use crate::Team;
 use crate::records::Transfer;
 use larder_core::ProjectNumber;
@@ -49,8 +48,6 @@ pub(crate) struct RunningTransfers {
     meters: Mutex<HashMap<Vec<u8>, TransferMeter>>,
     /// The subscribers by topic, so that progress wakes only those of this transfer.
     followers: Mutex<HashMap<Topic, broadcast::Sender<Arc<TransferNews>>>>,
-    /// The devices that send their files.
-    pub(super) sources: KnownSources,
 }
 
 impl RunningTransfers {

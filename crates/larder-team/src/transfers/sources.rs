@@ -1,14 +1,12 @@
 //! The sources of transfers: the server, or the devices that have the file. Devices come and go, so their
 //! connections are looked up each time, in memory.
 
-use super::known_sources::{ProjectSources, SourceDevices};
 use super::report::requested_content;
 use crate::Team;
 use crate::records::Transfer;
-use larder_core::{Node, NodeId, ProjectNumber, Result};
+use larder_core::{Node, ProjectNumber, Result};
 use larder_drive::Drive;
-use larder_policy::transfer::{TransferInput, TransferSource, TransferState};
-use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
+use larder_policy::transfer::{TransferInput, TransferSource};
 
 /// Returns the ids of the devices that have the content of a file, best first; none if all of it is at the
 /// server.
@@ -73,7 +71,7 @@ impl Team {
     }
 
     /// Updates the open transfers from a device that has come or left, or was paused or resumed. Beyond
-    /// [`RECORDS_PAGE_MAX`] transfers, the others are updated when they are next read.
+    /// [`larder_store::catalog::RECORDS_PAGE_MAX`] transfers, the others are updated when they are next read.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
@@ -83,51 +81,5 @@ impl Team {
             self.note_transfer(&transfer.key, &self.presence(project, device))?;
         }
         Ok(())
-    }
-
-    /// Returns the devices from which the open transfers of a file get its content, and those that they have
-    /// rejected. An error is only logged: readers must not lose a file because of the record of a transfer.
-    ///
-    /// Reads the open transfers of a project once, and later only transfers that have changed since the last
-    /// call.
-    pub(crate) fn source_devices(&self, project: ProjectNumber, file: NodeId) -> SourceDevices {
-        let known = self.running.sources.in_project(project);
-        let mut known = known.lock();
-        if let Err(error) = self.renew_sources(&mut known, project) {
-            tracing::debug!(%error, "transfers not read");
-            // The next call reads all of them again.
-            *known = ProjectSources::default();
-        }
-        known.of(file)
-    }
-
-    fn renew_sources(&self, known: &mut ProjectSources, project: ProjectNumber) -> Result<()> {
-        // Taken before the transfers are read, so that no change is missed.
-        let (changes, changed) = self.records.changed_transfers(project, known.changes);
-        if let Some(keys) = changed {
-            for key in keys {
-                let now = self.stored_transfer(&key)?;
-                known.update(&key, now.as_ref().map(|kept| &kept.record));
-            }
-        } else {
-            *known = ProjectSources::default();
-            self.open_transfers(project)?.iter().for_each(|open| known.update(&open.key, Some(open)));
-        }
-        known.changes = Some(changes);
-        Ok(())
-    }
-
-    /// Returns the open transfers of a project that are not paused: up to [`RECORDS_PAGE_MAX`] that move, and
-    /// as many that wait.
-    fn open_transfers(&self, project: ProjectNumber) -> Result<Vec<Transfer>> {
-        let mut open = Vec::new();
-        for state in [TransferState::InProgress, TransferState::Pending] {
-            let range = RecordRange::StartsWith(Transfer::of_project(project, Some(state)));
-            let index = Some(Transfer::BY_STATE);
-            // Includes expired transfers: a report of progress before the next sweep renews them.
-            let (found, _) = self.records.page::<Transfer>(index, range, None, RECORDS_PAGE_MAX)?;
-            open.extend(found.into_iter().map(|kept| kept.record));
-        }
-        Ok(open)
     }
 }

@@ -7,11 +7,11 @@
 
 use super::{PIECES_MAX, UploadStatus, count_of, not_a_part, place, reserved_in};
 use crate::Team;
-use crate::access::{ProjectAction, unknown_project};
+use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
     GuardRecord, Precondition, Prepared, RecordChanges, UnknownFields, Upload, UploadState, Versioned,
-    random_digits,
+    random_digits, unknown_project,
 };
 use larder_core::{DrivePath, Error, ErrorKind, FILE_MAX_BYTES, ProjectNumber, Result, Timestamp, existing};
 use larder_drive::Drive;

@@ -21,11 +21,11 @@ pub use publication::UploadDestination;
 pub use writer::PieceWriter;
 pub(crate) use writer::Writers;
 
-use crate::access::{ProjectAction, unknown_project};
+use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
     Piece, Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadState, UploadedFile,
-    Versioned,
+    Versioned, unknown_project,
 };
 use crate::{DAY_NS, Team, retry};
 use larder_core::{DrivePath, Error, ErrorKind, Location, ProjectNumber, Result, Timestamp};

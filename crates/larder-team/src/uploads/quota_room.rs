@@ -5,8 +5,7 @@
 
 use super::reserved_in;
 use crate::Team;
-use crate::members::of_project;
-use crate::records::{Member, Precondition, RecordChanges, Upload, Versioned};
+use crate::records::{Member, Precondition, RecordChanges, Upload, Versioned, of_project};
 use larder_core::{Error, Result};
 use larder_drive::{Drive, QuotaExcess};
 use larder_store::Durability;

@@ -1,20 +1,22 @@
-//! The accounts of users: adds, changes and lists them. `passwords` checks passwords, and `removal` removes
-//! accounts with all that belongs to them.
+//! The accounts of users: adds and changes them. `listed` lists them, `passwords` checks their passwords,
+//! and `removal` removes accounts with all that belongs to them.
+
+mod listed;
+mod passwords;
+
+pub use passwords::{NewPassword, WRONG_CODE, WRONG_PASSWORD};
 
 use crate::callers::Caller;
-use crate::passwords::{self, generated_password};
+use crate::passwords::{generated_password, hash};
 use crate::records::{
-    Account, AccountState, AuditEvent, Precondition, Prepared, RecordChanges, RecordPage, ServerRole,
-    UnknownFields, Versioned, names_of_changed,
+    Account, AccountState, AuditEvent, Precondition, Prepared, RecordChanges, ServerRole,
+    USER_NAME_MAX_BYTES, UnknownFields, Versioned, names_of_changed,
 };
 use crate::{Team, retry};
 use larder_core::{Error, ProjectNumber, Result, Role};
-use larder_store::catalog::{RecordCursor, RecordRange};
 
 /// Name of the user that the first start creates.
 pub const ADMIN: &str = "admin";
-/// Maximum length of a name, in bytes.
-const NAME_MAX_BYTES: usize = 64;
 /// Maximum length of an e-mail address, in bytes. Source: RFC 5321 § 4.5.3.1.3, without the angle brackets.
 const EMAIL_MAX_BYTES: usize = 254;
 /// The guard record that counts the admins who can log in. The first admin creates it.
@@ -103,7 +105,7 @@ impl Team {
         }
         let is_generated = preset.is_none();
         let password = preset.unwrap_or_else(|| generated_password(self.random));
-        let hash = passwords::hash(&password, self.random)?;
+        let hash = hash(&password, self.random)?;
         let account =
             Account { has_first_password: is_generated, ..new_account(ADMIN, ServerRole::Admin, hash) };
         let is_added = retry(|| {
@@ -142,7 +144,7 @@ impl Team {
         let NewUser { name, password, server_role, home, email, quota_bytes } = new;
         self.check_email(&name, email.as_deref())?;
         self.check_new_name(&name)?;
-        let hash = passwords::hash(&password, self.random)?;
+        let hash = hash(&password, self.random)?;
         let account = Account { email, quota_bytes, ..new_account(&name, server_role, hash) };
         let mut changes = RecordChanges::default();
         self.admit(&mut changes, &account, home)?;
@@ -251,7 +253,7 @@ impl Team {
             after.state = if is_disabled { AccountState::Disabled } else { AccountState::Active };
         }
         if let Some(password) = change.password {
-            after.hash = passwords::hash(&password, self.random)?;
+            after.hash = hash(&password, self.random)?;
             after.has_first_password = false;
         }
         if change.ends_second_factor {
@@ -295,54 +297,16 @@ impl Team {
         Ok(())
     }
 
-    /// Returns the account of a user.
+    /// Removes all passkeys of `account` for the admin `by`, as [`Account::forget_passkeys`] does.
     ///
     /// # Errors
-    /// `NotFound` for an unknown user, and for one who is being removed; errors of the catalog.
-    pub fn user(&self, name: &str) -> Result<Versioned<Account>> {
-        let there = self.account(name)?.filter(|kept| kept.record.state != AccountState::Leaving);
-        there.ok_or_else(|| unknown(name))
-    }
-
-    /// Returns a page of all users, by name.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn users(&self, after: Option<&RecordCursor>, limit: usize) -> Result<RecordPage<Account>> {
-        let mut page: RecordPage<Account> = self.records.list(None, RecordRange::All, after, limit)?;
-        page.items.retain(|account| account.state != AccountState::Leaving);
-        Ok(page)
-    }
-
-    /// Returns a page of the names that begin with `start`, for users who may invite others.
-    ///
-    /// # Errors
-    /// `Denied` for a user who owns no project, and for a token that is for files only; errors of the
-    /// catalog.
-    pub fn people(
-        &self,
-        by: &Caller,
-        start: &str,
-        after: Option<&RecordCursor>,
-        limit: usize,
-    ) -> Result<RecordPage<String>> {
-        by.must_manage_own()?;
-        let is_owner = self.visible_projects(by)?.iter().any(|project| project.role == Role::Owner);
-        if !is_owner && !by.is_admin() {
-            return Err(Error::denied("only owners of a project may look for users"));
+    /// `Denied` if that removes the admin's own second factor, and the request lacks the password.
+    fn end_passkeys(&self, by: &Caller, changes: &mut RecordChanges, account: &mut Account) -> Result<()> {
+        if account.needs_passkey && account.name == by.user {
+            by.must_send_password()?;
         }
-        let range = RecordRange::StartsWith(start.as_bytes().to_vec());
-        let page: RecordPage<Account> = self.records.list(None, range, after, limit)?;
-        let active = page.items.into_iter().filter(|account| account.state == AccountState::Active);
-        Ok(RecordPage { items: active.map(|account| account.name).collect(), next: page.next })
-    }
-
-    /// Returns the account with this name in any state.
-    pub(crate) fn account(&self, name: &str) -> Result<Option<Versioned<Account>>> {
-        if name.is_empty() || name.len() > NAME_MAX_BYTES {
-            return Ok(None);
-        }
-        self.records.find(name.as_bytes())
+        account.forget_passkeys(changes);
+        Ok(())
     }
 }
 
@@ -370,16 +334,11 @@ pub(crate) fn about_home(by: &Caller, event: &'static str, name: &str) -> AuditE
     AuditEvent { project: Some(ProjectNumber::HOME), ..by.event(event, name) }
 }
 
-/// Returns the error about a user who does not exist.
-pub(crate) fn unknown(name: &str) -> Error {
-    Error::not_found(format!("there is no user {name}"))
-}
-
 fn check_name(name: &str) -> Result<()> {
     let fine = |letter: char| letter.is_alphanumeric() || "._-@".contains(letter);
     // Browsers remove `.` and `..` from the addresses of requests, even if they are encoded.
     let is_step = [".", ".."].contains(&name);
-    if name.is_empty() || name.len() > NAME_MAX_BYTES || !name.chars().all(fine) || is_step {
+    if name.is_empty() || name.len() > USER_NAME_MAX_BYTES || !name.chars().all(fine) || is_step {
         let rule = "letters, digits and . _ - @, at most 64 bytes, and neither . nor ..";
         return Err(Error::invalid(format!("invalid user name {name:?}: expected {rule}")));
     }

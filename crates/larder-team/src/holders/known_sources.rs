@@ -1,8 +1,9 @@
 //! The devices from which open transfers get their files, in memory. Each request for chunks of a published
 //! file needs those of its transfers, and a project may have thousands of others.
 
+use crate::Team;
 use crate::records::Transfer;
-use larder_core::{NodeId, ProjectNumber};
+use larder_core::{NodeId, ProjectNumber, Result};
 use larder_policy::transfer::{TransferSource, TransferState};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
@@ -41,7 +42,7 @@ pub(crate) struct KnownSources(Mutex<HashMap<ProjectNumber, Arc<Mutex<ProjectSou
 
 impl KnownSources {
     /// Returns the sources in a project, as far as they are known.
-    pub(super) fn in_project(&self, project: ProjectNumber) -> Arc<Mutex<ProjectSources>> {
+    fn in_project(&self, project: ProjectNumber) -> Arc<Mutex<ProjectSources>> {
         let mut projects = self.0.lock();
         if let Some(known) = projects.get(&project) {
             return known.clone();
@@ -55,11 +56,45 @@ impl KnownSources {
     }
 }
 
+impl Team {
+    /// Returns the devices from which the open transfers of a file get its content, and those that they have
+    /// rejected. An error is only logged: readers must not lose a file because of the record of a transfer.
+    ///
+    /// Reads the open transfers of a project once, and later only transfers that have changed since the last
+    /// call.
+    pub(crate) fn source_devices(&self, project: ProjectNumber, file: NodeId) -> SourceDevices {
+        let known = self.holders.sources.in_project(project);
+        let mut known = known.lock();
+        if let Err(error) = self.renew_sources(&mut known, project) {
+            tracing::debug!(%error, "transfers not read");
+            // The next call reads all of them again.
+            *known = ProjectSources::default();
+        }
+        known.of(file)
+    }
+
+    fn renew_sources(&self, known: &mut ProjectSources, project: ProjectNumber) -> Result<()> {
+        // Taken before the transfers are read, so that no change is missed.
+        let (changes, changed) = self.records.changed_transfers(project, known.changes);
+        if let Some(keys) = changed {
+            for key in keys {
+                let now = self.stored_transfer(&key)?;
+                known.update(&key, now.as_ref().map(|kept| &kept.record));
+            }
+        } else {
+            *known = ProjectSources::default();
+            self.open_transfers(project)?.iter().for_each(|open| known.update(&open.key, Some(open)));
+        }
+        known.changes = Some(changes);
+        Ok(())
+    }
+}
+
 /// The sources of the open transfers in a project.
 #[derive(Default)]
-pub(super) struct ProjectSources {
+struct ProjectSources {
     /// The number of changes of transfers that are taken into account; `None` before the transfers were read.
-    pub(super) changes: Option<u64>,
+    changes: Option<u64>,
     /// The devices by file, and by the key of the transfer.
     files: HashMap<NodeId, HashMap<Vec<u8>, SourceDevices>>,
     /// The file of each of these transfers.
@@ -68,7 +103,7 @@ pub(super) struct ProjectSources {
 
 impl ProjectSources {
     /// Replaces what is known of a transfer; `now` is `None` if it was removed.
-    pub(super) fn update(&mut self, key: &[u8], now: Option<&Transfer>) {
+    fn update(&mut self, key: &[u8], now: Option<&Transfer>) {
         if let Some(file) = self.transfers.remove(key)
             && let Some(others) = self.files.get_mut(&file)
         {
@@ -86,7 +121,7 @@ impl ProjectSources {
     }
 
     /// Returns the devices of all known transfers of a file together.
-    pub(super) fn of(&self, file: NodeId) -> SourceDevices {
+    fn of(&self, file: NodeId) -> SourceDevices {
         let mut all = SourceDevices::default();
         for devices in self.files.get(&file).into_iter().flat_map(HashMap::values) {
             all.used.extend(devices.used.iter().cloned());

@@ -1,14 +1,19 @@
 //! Authenticated callers: their user, their credentials, and whether these are still valid.
 
+mod token_uses;
+
+pub(crate) use token_uses::TokenUses;
+
 use crate::Team;
 use crate::records::{
     Account, AccountState, AuditEvent, BrowserSession, RequestClient, Scopes, ServerRole, Token, TokenKind,
     Versioned,
 };
-use larder_core::{Error, ProjectNumber, Result};
+use larder_core::{Error, ProjectNumber, Result, Timestamp};
 use larder_drive::actor::SERVER_MACHINE;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The name of the operator in the audit log. No user can have it.
 pub const OPERATOR: &str = "(operator)";
@@ -16,6 +21,8 @@ pub const OPERATOR: &str = "(operator)";
 pub const SERVER: &str = "(server)";
 /// The name of unauthenticated clients in the audit log. No user can have it.
 pub const STRANGER: &str = "(stranger)";
+/// How long a log-in proves that its user is there.
+pub const PRESENCE: Duration = Duration::from_secs(10 * 60);
 
 /// The credentials with which a caller was authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -316,5 +323,42 @@ impl Team {
             Ok(found.map(|kept| kept.record))
         })?;
         Ok(token.filter(|token| token.expires.is_none_or(|end| self.latest_now() < end)))
+    }
+
+    /// Checks that the user of the caller is there. All that gives or takes access to accounts needs this:
+    /// users with their passwords, roles and second factors, devices and app passwords. The request has the
+    /// password, or the cookie of a session that began in the last 10 minutes, or comes from the operator. A
+    /// token or a log-in link is never enough: what a thief does with it must end with it.
+    ///
+    /// # Errors
+    /// `Denied`.
+    pub fn check_presence(&self, by: &Caller) -> Result<()> {
+        match by.session() {
+            Some(session) if self.is_recent(session.made) && !session.is_from_link => Ok(()),
+            Some(_) => {
+                let error = Error::denied("this needs a log-in of the last 10 minutes");
+                Err(error.advise("log in again, or send the user's password with the request"))
+            }
+            None => by.must_have_password(),
+        }
+    }
+
+    fn is_recent(&self, at: Timestamp) -> bool {
+        u128::from(self.clock.now().0.abs_diff(at.0)) < PRESENCE.as_nanos()
+    }
+
+    /// Returns the session with this key, unless it has ended.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; errors of the catalog.
+    pub(crate) fn live_session(&self, key: &[u8]) -> Result<Option<BrowserSession>> {
+        let version = self.records.access_version();
+        let found: Option<BrowserSession> = self.live_sessions.find(key, version, |key| {
+            let found: Option<Versioned<BrowserSession>> = self.records.find(key)?;
+            let Some(Versioned { record: session, .. }) = found else { return Ok(None) };
+            let account = self.account(&session.user)?;
+            Ok(account.filter(|account| session.belongs_to(&account.record)).map(|_| session))
+        })?;
+        Ok(found.filter(|session| self.latest_now() < session.until))
     }
 }

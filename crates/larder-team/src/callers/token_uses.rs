@@ -1,10 +1,10 @@
 //! Records when tokens and sessions are used. Remembers when that was done last, so that most requests write
 //! nothing.
 
-use crate::Team;
 use crate::callers::Caller;
-use crate::records::{LastUse, Precondition, RecordChanges, Token, Versioned};
-use larder_core::Result;
+use crate::records::{BrowserSession, LastUse, Precondition, RecordChanges, Token, Versioned};
+use crate::{DAY_NS, Team};
+use larder_core::{Result, Timestamp};
 use larder_store::Durability;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -14,6 +14,8 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_secs(60);
 /// The most tokens that are remembered. Beyond it all are forgotten, which costs one write for each.
 const TOKENS_MAX: usize = 4096;
+/// How long a session lasts without use.
+const UNUSED_NS: i64 = 30 * DAY_NS;
 
 /// The times of the last notes, by the key of the token.
 #[derive(Default)]
@@ -74,12 +76,30 @@ impl Team {
         self.records.apply(changes, Durability::Process)
     }
 
-    /// Returns the last use of a token, or `None` if it was never used.
+    /// Records the last use of a session, and extends its lifetime.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn last_use(&self, token: &Token) -> Result<Option<LastUse>> {
-        Ok(self.records.find(&token.key)?.map(|kept| kept.record))
+    /// `Conflict` if it ends meanwhile; errors of the catalog.
+    fn store_session_use(&self, last: &LastUse) -> Result<()> {
+        let Some(kept): Option<Versioned<BrowserSession>> = self.records.find(&last.key)? else {
+            return Ok(());
+        };
+        let mut changes = RecordChanges::default();
+        let until = self.end_without_use();
+        // Each write of this record invalidates the access cache, so it happens at most once a day. A session
+        // that began while the clock was ahead gets an earlier end.
+        if kept.record.is_brief || until.0.abs_diff(kept.record.until.0) < DAY_NS.unsigned_abs() {
+            changes.expect(&kept);
+        } else {
+            changes.put(&BrowserSession { until, ..kept.record }, Precondition::Version(kept.version));
+        }
+        changes.put(last, Precondition::Any);
+        self.records.apply(changes, Durability::Process)
+    }
+
+    /// Returns when a session ends that is used now, and never again.
+    pub(crate) fn end_without_use(&self) -> Timestamp {
+        Timestamp(self.latest_now().0.saturating_add(UNUSED_NS))
     }
 }
 

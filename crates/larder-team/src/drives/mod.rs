@@ -1,16 +1,20 @@
 //! Opens and maintains the drives of projects. A project has only one drive object, because two would have
 //! separate lock tables.
 
-use crate::access::unknown_project;
+mod held;
+mod quota;
+
+pub(crate) use quota::QuotaShare;
+
 use crate::callers::SERVER;
-use crate::quota::PayerQuota;
-use crate::records::{Project, Versioned};
+use crate::records::{Project, Versioned, unknown_project};
 use crate::{DAY_NS, Team};
 use larder_core::{DrivePath, ProjectNumber, Result};
 use larder_drive::{Actor, Door, Drive, DriveParts, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HeldContent, RawTable, records};
 use larder_store::{Durability, Op};
+use quota::PayerQuota;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

@@ -5,12 +5,12 @@
 //! after a restore, as long as the other one is there.
 
 use crate::Team;
-use crate::access::{HOME, ResolvedProject, unknown_project};
+use crate::access::{HOME, ResolvedProject};
 use crate::callers::Caller;
-use crate::projects::may_be_id;
-use crate::records::{Member, Project, RecordPage, Versioned};
+use crate::passwords::are_random_letters;
+use crate::records::{Member, Project, RecordPage, Versioned, unknown_project};
 use larder_core::{Error, Name, ProjectNumber, Result, Role, stop};
-use larder_store::catalog::{RecordCursor, RecordRange};
+use larder_store::catalog::RecordCursor;
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,6 +19,8 @@ use unicode_normalization::UnicodeNormalization;
 /// The most projects that have one user as a member. Deleted ones count if the user pays for them, so that no
 /// one can use up the [projects of the server](crate::projects) alone.
 const PROJECTS_OF_USER_MAX: usize = 1000;
+/// Random characters in the id of a project, of 5 bits each. A `p` is before them.
+pub(crate) const ID_LETTERS: usize = 15;
 
 /// A project as one of its members sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -245,15 +247,6 @@ impl Team {
         Ok(free_name(name, &taken))
     }
 
-    /// Returns the memberships of `user` from the catalog, and not from the cache. A commit that depends on
-    /// them must expect the version of the user's account, which each new membership changes.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn memberships(&self, user: &str) -> Result<Vec<Versioned<Member>>> {
-        self.records.all(Some(Member::BY_USER), &RecordRange::Is(user.as_bytes().to_vec()))
-    }
-
     /// Returns the project with this id in any state.
     ///
     /// # Errors
@@ -273,4 +266,9 @@ fn free_name(name: &str, taken: &HashSet<String>) -> String {
     let numbered = (2..=taken.len() + 2).map(|number| format!("{name} {number}"));
     let free = [name.to_owned()].into_iter().chain(numbered).find(|label| !taken.contains(&folded(label)));
     free.expect("there is one candidate more than names")
+}
+
+/// Returns true if `text` has the form of the id of a project, whether or not a project has this id.
+fn may_be_id(text: &str) -> bool {
+    text.strip_prefix('p').is_some_and(|letters| are_random_letters(letters, ID_LETTERS))
 }

@@ -1,19 +1,20 @@
 //! Decides what a caller may do in a project, and who may give or take access. Every door asks here, and
 //! nothing else decides.
 
+mod visible_projects;
+
+pub use visible_projects::VisibleProject;
+pub(crate) use visible_projects::{ID_LETTERS, OwnProjects};
+
 use crate::Team;
 use crate::callers::Caller;
-use crate::records::{Scopes, ServerRole};
-use larder_core::{Error, Name, ProjectNumber, Result, Role, Timestamp};
+use crate::records::{Scopes, ServerRole, unknown_project};
+use larder_core::{Error, Name, ProjectNumber, Result, Role};
 use larder_drive::{Drive, SeenBy};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The id of the first project in URLs, and its name.
 pub const HOME: &str = "home";
-
-/// How long a log-in proves that its user is there.
-pub const PRESENCE: Duration = Duration::from_secs(10 * 60);
 
 /// The most projects of a user to which others than admins add more without asking.
 const UNASKED_MAX: usize = 100;
@@ -74,12 +75,6 @@ pub fn permit(
     if is_allowed { Ok(()) } else { Err(Error::denied(otherwise)) }
 }
 
-/// Returns the error for an unknown project. Hidden projects get the same one, so that callers cannot probe
-/// for them.
-pub(crate) fn unknown_project() -> Error {
-    Error::not_found("the project does not exist").advise("`larder project list` lists yours")
-}
-
 /// The project that a caller has named.
 pub(crate) struct ResolvedProject {
     pub(crate) number: ProjectNumber,
@@ -113,28 +108,6 @@ pub struct ProjectHandle {
 }
 
 impl Team {
-    /// Checks that the user of the caller is there. All that gives or takes access to accounts needs this:
-    /// users with their passwords, roles and second factors, devices and app passwords. The request has the
-    /// password, or the cookie of a session that began in the last 10 minutes, or comes from the operator. A
-    /// token or a log-in link is never enough: what a thief does with it must end with it.
-    ///
-    /// # Errors
-    /// `Denied`.
-    pub fn check_presence(&self, by: &Caller) -> Result<()> {
-        match by.session() {
-            Some(session) if self.is_recent(session.made) && !session.is_from_link => Ok(()),
-            Some(_) => {
-                let error = Error::denied("this needs a log-in of the last 10 minutes");
-                Err(error.advise("log in again, or send the user's password with the request"))
-            }
-            None => by.must_have_password(),
-        }
-    }
-
-    fn is_recent(&self, at: Timestamp) -> bool {
-        u128::from(self.clock.now().0.abs_diff(at.0)) < PRESENCE.as_nanos()
-    }
-
     /// Checks that the caller may make `user` a member without asking: as an admin, or as someone who is in
     /// another project with the user. Strangers could fill the lists and the devices of the user with
     /// projects. They send an invitation, as do others beyond 100 projects.

@@ -4,12 +4,10 @@
 //! for which this user pays: a drive asks here for the remaining bytes. Deleted files do not count, so
 //! deleting files frees quota at once.
 
-use crate::access::unknown_project;
-use crate::records::{Project, Versioned};
-use crate::{Caller, Team};
+use crate::Team;
+use crate::records::{Project, Versioned, unknown_project};
 use larder_core::{ProjectNumber, Result};
 use larder_drive::{Drive, NO_QUOTA, SharedQuota};
-use larder_protocol::QuotaSpace;
 use larder_store::catalog::RecordRange;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
@@ -65,28 +63,6 @@ impl Team {
     pub fn used_by(&self, user: &str) -> Result<u64> {
         let sizes = self.paid_by(user)?.into_iter().map(|project| self.shown_size(project));
         Ok(sizes.fold(0, u64::saturating_add))
-    }
-
-    /// Returns the space that the caller's user can fill. With a quota, that is in the projects that count
-    /// against it. Without one, and for guests, whose quota is 0, it is in all projects of the user.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog and the disk.
-    pub fn space_of(&self, by: &Caller) -> Result<QuotaSpace> {
-        let mut used_bytes: u64 = 0;
-        let mut left_bytes: u64 = 0;
-        if let Some(quota_bytes) = self.user(&by.user)?.record.quota_bytes.filter(|bytes| *bytes > 0) {
-            used_bytes = self.used_by(&by.user)?;
-            left_bytes = quota_bytes.saturating_sub(used_bytes);
-        } else {
-            let projects = self.visible_projects(by)?;
-            // One that cannot be read must not keep the user from the others.
-            for usage in projects.iter().filter_map(|project| self.drive(project.number).ok()?.usage().ok()) {
-                used_bytes = used_bytes.saturating_add(usage.used_bytes);
-                left_bytes = left_bytes.saturating_add(usage.available_bytes);
-            }
-        }
-        Ok(QuotaSpace { used_bytes, available_bytes: left_bytes.min(self.home.free_bytes()?) })
     }
 
     /// Returns the bytes of the files in a project, as all doors show them: see [`Drive::usage`].
