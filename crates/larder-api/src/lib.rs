@@ -163,8 +163,8 @@ impl Server {
         let same = caller.clone();
         let number = project.number;
         let account_check = AccountCheck::new(move || match action {
-            Some(action) => team.still_permits(&same, number, action),
-            None => team.is_current(&same),
+            Some(action) => team.access().still_permits(&same, number, action),
+            None => team.callers().is_current(&same),
         });
         self.gate.lane(&caller.user).with_account_check(account_check)
     }

@@ -22,11 +22,11 @@ const KEPT_MAX: usize = 10_000;
 const BEGINNING_MAX: usize = 16;
 
 impl Api {
-    /// Enters a project as [`larder_team::Team::enter`] does. The first caller waits on a thread of the user
-    /// until the drive is open.
+    /// Enters a project as [`larder_team::Access::enter`] does. The first caller waits on a thread of the
+    /// user until the drive is open.
     ///
     /// # Errors
-    /// `NotFound` and `Denied`, as for [`larder_team::Team::enter`]; errors of the store.
+    /// `NotFound` and `Denied`, as for [`larder_team::Access::enter`]; errors of the store.
     pub async fn enter(
         &self,
         caller: &Caller,
@@ -34,7 +34,7 @@ impl Api {
         action: ProjectAction,
     ) -> Result<ProjectHandle> {
         let team = &self.0.team;
-        if let Some(entered) = team.try_enter(caller, project, action)? {
+        if let Some(entered) = team.access().try_enter(caller, project, action)? {
             return Ok(entered);
         }
         let lane = self.0.gate.lane(&caller.user);
@@ -42,7 +42,7 @@ impl Api {
         let caller = caller.clone();
         let project = project.to_owned();
         // Boxed, so that it does not enlarge the futures of other requests.
-        Box::pin(lane.call(move || team.enter(&caller, &project, action))).await
+        Box::pin(lane.call(move || team.access().enter(&caller, &project, action))).await
     }
 
     /// Runs a call that blocks, on a thread of the caller's user.
@@ -75,15 +75,15 @@ impl Api {
     ///
     /// # Errors
     /// `Corrupt` for a damaged project: without it, the list would look as if it had been deleted. Other
-    /// errors of [`larder_team::Team::enter`].
+    /// errors of [`larder_team::Access::enter`].
     pub async fn enter_all(&self, caller: &Caller) -> Result<Vec<ProjectHandle>> {
         let lane = self.0.gate.lane(&caller.user);
         let team = self.0.team.clone();
         let caller = caller.clone();
         let enter = move || -> Result<Vec<ProjectHandle>> {
             let mut all = Vec::new();
-            for project in team.visible_projects(&caller)?.iter() {
-                match team.enter(&caller, &project.id, ProjectAction::Read) {
+            for project in team.access().visible_projects(&caller)?.iter() {
+                match team.access().enter(&caller, &project.id, ProjectAction::Read) {
                     Ok(entered) => all.push(entered),
                     // The caller has left it meanwhile, or the credentials do not open it.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}

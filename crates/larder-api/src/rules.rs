@@ -108,7 +108,7 @@ pub(crate) async fn call(
     let drive = service.drive.clone();
     let team = service.team.clone();
     let job = move || {
-        let device = team.device_named(&caller, &id)?;
+        let device = team.tokens().device_named(&caller, &id)?;
         let on = caller.token().map_or("", |device| &device.name);
         match update {
             None => of(&drive, &device.id),

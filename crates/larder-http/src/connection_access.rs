@@ -59,7 +59,7 @@ impl ConnectionAccess {
     pub(crate) fn depend_on_caller(&self, caller: &Caller) {
         let team = self.team.clone();
         let caller = caller.clone();
-        self.depend_on(AccountCheck::new(move || team.is_current(&caller)));
+        self.depend_on(AccountCheck::new(move || team.callers().is_current(&caller)));
     }
 
     /// Returns once the client has lost access. Changes count from this call on, also before the first poll.

@@ -105,8 +105,9 @@ impl DavProjects {
         };
         let team = self.team.clone();
         let account_check = AccountCheck::new(move || {
-            team.still_permits(&caller, own_number, own_action)
-                && target_action.is_none_or(|(number, action)| team.still_permits(&caller, number, action))
+            team.access().still_permits(&caller, own_number, own_action)
+                && target_action
+                    .is_none_or(|(number, action)| team.access().still_permits(&caller, number, action))
         });
         Ok(DavAnswerer { service, user, account_check })
     }
@@ -133,7 +134,7 @@ impl DavProjects {
             for project in &mut projects {
                 // Owners may delete for good, but not with each token.
                 if project.role == Role::Owner
-                    && team.check(caller, &project.id, ProjectAction::Manage).is_err()
+                    && team.access().check(caller, &project.id, ProjectAction::Manage).is_err()
                 {
                     project.role = Role::Editor;
                 }
@@ -149,8 +150,8 @@ impl DavProjects {
         let user = user_of(&caller, Role::Owner);
         let team = self.team.clone();
         let account_check = AccountCheck::new(move || {
-            let is_permitted = |(number, action)| team.still_permits(&caller, number, action);
-            team.is_current(&caller) && actions.iter().copied().all(is_permitted)
+            let is_permitted = |(number, action)| team.access().still_permits(&caller, number, action);
+            team.callers().is_current(&caller) && actions.iter().copied().all(is_permitted)
         });
         Ok(DavAnswerer { service, user, account_check })
     }
@@ -174,7 +175,11 @@ impl DavProjects {
     fn outside_of_projects(&self, caller: Caller, service: DavService) -> DavAnswerer {
         let user = user_of(&caller, Role::Owner);
         let team = self.team.clone();
-        DavAnswerer { service, user, account_check: AccountCheck::new(move || team.is_current(&caller)) }
+        DavAnswerer {
+            service,
+            user,
+            account_check: AccountCheck::new(move || team.callers().is_current(&caller)),
+        }
     }
 
     /// Enters the project to which a COPY or MOVE goes. Returns `None` if the caller sees none with this

@@ -363,10 +363,10 @@ impl Web {
         if has_credentials && connection.is_password_event_due(Some(address)) {
             self.auth.events().used(&with_client());
         }
-        if self.auth.team().is_use_due(caller) {
+        if self.auth.team().callers().is_use_due(caller) {
             let team = self.auth.team().clone();
             let caller = with_client();
-            tokio::task::spawn_blocking(move || team.note_use(&caller));
+            tokio::task::spawn_blocking(move || team.callers().note_use(&caller));
         }
         Ok(())
     }

@@ -1,11 +1,12 @@
 //! Reads the audit log, and records changed settings there. The commit that makes another change also writes
 //! its event: see [`RecordChanges::note`](crate::RecordChanges::note).
 
-use crate::Team;
-use crate::access::{ProjectAction, permit};
+use crate::ServiceParts;
+use crate::access::{Access, ProjectAction, permit};
 use crate::callers::{Caller, SERVER};
-use crate::records::{AuditEntry, AuditEvent, RecordChanges, RecordPage};
+use crate::records::{AuditEntry, AuditEvent, RecordChanges, RecordPage, Records};
 use larder_core::{ProjectNumber, Result, Timestamp, hex, stop};
+use larder_drive::Drive;
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RawTable, RecordCursor, RecordRange};
 use larder_store::{Commit, Durability, Op};
@@ -13,6 +14,7 @@ use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// A filter for events. All conditions must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +27,22 @@ pub struct AuditFilter {
     pub since: Option<Timestamp>,
 }
 
-impl Team {
+/// The audit log of a server.
+pub struct AuditLog {
+    records: Records,
+    home: Arc<Drive>,
+    access: Arc<Access>,
+}
+
+impl AuditLog {
+    pub(crate) fn new(parts: &ServiceParts) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            access: parts.access.clone(),
+        })
+    }
+
     /// Returns the operations that write an audit event. The caller adds them to its own commit in `home`.
     pub fn noted(&self, by: &Caller, event: &'static str, object: &str) -> Vec<Op> {
         let mut changes = RecordChanges::default();
@@ -73,7 +90,7 @@ impl Team {
     /// # Errors
     /// `Denied` if the caller neither is an admin nor may manage the project of the filter; `Corrupt` for a
     /// damaged record; errors of the catalog.
-    pub fn audit(
+    pub fn list(
         &self,
         by: &Caller,
         filter: &AuditFilter,
@@ -82,7 +99,9 @@ impl Team {
     ) -> Result<RecordPage<AuditEntry>> {
         let AuditFilter { project, actor, since } = filter;
         match *project {
-            Some(project) => permit(by, project, self.role_in(project, &by.user)?, ProjectAction::Manage)?,
+            Some(project) => {
+                permit(by, project, self.access.role_in(project, &by.user)?, ProjectAction::Manage)?
+            }
             None => by.must_be_admin()?,
         }
         let (index, range) = match (actor, *project) {
@@ -122,7 +141,7 @@ impl Team {
     /// # Errors
     /// `Unavailable` if the work of this thread is cancelled; `Corrupt` for a damaged record; errors of the
     /// catalog.
-    pub fn audit_report(&self, since: Timestamp) -> Result<BTreeMap<String, u64>> {
+    pub fn report(&self, since: Timestamp) -> Result<BTreeMap<String, u64>> {
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
         for entry in self.records.scan::<AuditEntry>(None, RecordRange::All, RECORDS_PAGE_MAX) {
             stop::check()?;

@@ -1,14 +1,17 @@
 //! Authenticated encryption of opaque cursors, and of other values that clients only send back. A value is
 //! valid only in the context for which it was sealed.
 
-use crate::{Team, retry};
+use crate::records::Records;
+use crate::{TeamParts, retry};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305};
 use larder_core::{Error, Result};
+use larder_drive::Clock;
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings;
 use larder_store::{Commit, Durability, Expect, Op};
+use std::sync::{Arc, OnceLock};
 
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
@@ -75,14 +78,26 @@ impl Sealer {
     }
 }
 
-impl Team {
-    /// Returns the sealer of this server, whose key stays the same after a restart. The first call generates
-    /// the key.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged key; errors of the catalog, except for a full disk: then the key is new after
-    /// the next start.
-    pub fn sealer(&self) -> Result<&Sealer> {
+/// The key with which a server seals values. It is read or generated when it is first needed.
+pub(crate) struct SealKey {
+    records: Records,
+    clock: Clock,
+    random: fn(&mut [u8]),
+    sealer: OnceLock<Sealer>,
+}
+
+impl SealKey {
+    pub(crate) fn new(parts: &TeamParts, records: &Records) -> Arc<Self> {
+        Arc::new(Self {
+            records: records.clone(),
+            clock: parts.clock.clone(),
+            random: parts.random,
+            sealer: OnceLock::default(),
+        })
+    }
+
+    /// Returns the sealer: see [`crate::Team::sealer`].
+    pub(crate) fn sealer(&self) -> Result<&Sealer> {
         if let Some(sealer) = self.sealer.get() {
             return Ok(sealer);
         }

@@ -9,13 +9,14 @@
 //! are derived from the client's Idempotency-Key, which is not stored.
 
 use crate::cursor::Sealer;
-use crate::records::{Precondition, RecordChanges, Stored, Versioned};
-use crate::{DAY_NS, Team, retry};
+use crate::records::{Precondition, RecordChanges, Records, Stored, Versioned};
+use crate::{DAY_NS, ServiceParts, retry};
 use larder_core::{Error, OpId, Result, Timestamp};
-use larder_drive::KeyedLock;
+use larder_drive::{Drive, KeyedLock, KeyedLocks};
 use larder_store::Durability;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The context in which the number of a request is sealed, until its answer replaces the number.
 const BEGUN: &str = "begun";
@@ -127,7 +128,25 @@ impl RepeatableRequest {
     }
 }
 
-impl Team {
+/// The answers to requests that clients may repeat.
+pub struct Repeats {
+    records: Records,
+    home: Arc<Drive>,
+    random: fn(&mut [u8]),
+    /// The requests with several commits that are being carried out.
+    open_requests: KeyedLocks,
+}
+
+impl Repeats {
+    pub(crate) fn new(parts: &ServiceParts) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            random: parts.random,
+            open_requests: KeyedLocks::default(),
+        })
+    }
+
     /// Returns the answer that the first request with this name got, once its changes are durable.
     ///
     /// # Errors
@@ -142,7 +161,7 @@ impl Team {
             return Ok(FirstAnswer::OfAnotherBody);
         }
         let answer = request.sealer.open("", &record.answer);
-        self.settle()?;
+        self.records.settle()?;
         answer.map(FirstAnswer::Same).ok_or_else(|| Error::corrupt("damaged answer to an earlier request"))
     }
 
@@ -203,7 +222,7 @@ impl Team {
         })
     }
 
-    /// Remembers the answer to a request that [`Team::begin_steps`] began, for a day. `answer` has at most
+    /// Remembers the answer to a request that [`Repeats::begin_steps`] began, for a day. `answer` has at most
     /// 32 KiB.
     ///
     /// # Errors
@@ -220,7 +239,7 @@ impl Team {
     }
 
     fn new_repeat(&self, request: &RepeatableRequest, answer: String) -> Repeat {
-        let until = self.end_after(DAY_NS);
+        let until = self.records.end_after(DAY_NS);
         Repeat { key: request.key.clone(), body: request.body.clone(), answer, until }
     }
 

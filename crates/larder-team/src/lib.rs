@@ -1,9 +1,11 @@
 //! The people of a server: accounts, tokens, and what each of them may do in a project.
 //!
-//! [`Team`] authenticates callers, and [`Team::enter`] is the only way to a project's drive: it decides what
-//! a caller may do there. Everything is stored as versioned records of the server's catalog, so concurrent
-//! changes conflict instead of undoing each other, and each change is recorded in the audit log by the commit
-//! that makes it.
+//! [`Team`] hands out services, such as [`Accounts`] and [`Uploads`]. Each owns its state, and gets the
+//! services that it uses when it is made, so none depends on a later one. [`Access::enter`] is the only way
+//! to a project's drive: it decides what a caller may do there.
+//!
+//! Everything is stored as versioned records of the server's catalog, so concurrent changes conflict instead
+//! of undoing each other, and each change is recorded in the audit log by the commit that makes it.
 //!
 //! In `# Errors` sections, errors of the catalog or the store are those of [`larder_store::Catalog`]:
 //! `Corrupt` for damaged data, `NoSpace` or `QuotaExceeded` for a full disk, and `OutOfMemory` or
@@ -38,20 +40,21 @@ mod transfers;
 mod upgrade;
 mod uploads;
 
-pub use access::{HOME, ProjectAction, ProjectHandle, VisibleProject, permit};
-pub use accounts::{ADMIN, NewPassword, NewUser, UserChange, WRONG_CODE, WRONG_PASSWORD};
-pub use audit::AuditFilter;
-pub use callers::{AccountStamp, Caller, OPERATOR, PRESENCE, Proof, SERVER, STRANGER};
+pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, permit};
+pub use accounts::{ADMIN, Accounts, NewPassword, NewUser, UserChange, WRONG_CODE, WRONG_PASSWORD};
+pub use audit::{AuditFilter, AuditLog};
+pub use callers::{AccountStamp, Caller, Callers, OPERATOR, PRESENCE, Proof, SERVER, STRANGER};
 pub use cursor::Sealer;
-pub use holders::{HolderConnection, ListedHolder};
-pub use idempotency::{FirstAnswer, MultiStepRequest, RepeatableRequest, RequestName, StepIds};
-pub use invites::{Joined, NewInvite, SignUp};
+pub use drives::Drives;
+pub use holders::{ChunksOfFile, HolderConnection, Holders, ListedHolder};
+pub use idempotency::{FirstAnswer, MultiStepRequest, RepeatableRequest, Repeats, RequestName, StepIds};
+pub use invites::{Invites, Joined, NewInvite, SignUp};
 pub use logins::{
-    ConfirmedIdentity, ListedSession, LogInLink, NewPasskey, PREFERENCES_MAX_BYTES, TotpSecret,
+    ConfirmedIdentity, ListedSession, LogInLink, LogIns, NewPasskey, PREFERENCES_MAX_BYTES, TotpSecret,
 };
-pub use members::{ChangedMember, NewMember};
+pub use members::{ChangedMember, Members, NewMember};
 pub use passwords::{PASSWORD_MAX_BYTES, generated_password};
-pub use projects::{ListedProject, NewProject, ProjectChange};
+pub use projects::{ListedProject, NewProject, ProjectChange, Projects};
 pub use records::{
     Account, AccountState, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerHistory, GuardRecord,
     Invite, LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, Member, Passkey, Precondition,
@@ -59,35 +62,26 @@ pub use records::{
     ScheduledRun, ScheduledTask, Scopes, SecondFactor, ServerRole, ServerTask, ShareKind, ShareLink, Stored,
     Token, TokenKind, Transfer, UnknownFields, Upload, UploadState, UploadedFile, Versioned, is_token,
 };
-pub use schedules::{ClaimedRun, NewSchedule, RunClaim, RunReport};
-pub use shares::{ListedShare, NewShare, OpenShare, ShareChange};
-pub use tokens::NewToken;
-pub use transfers::{NewTransfer, TransferFilter, TransferNews, TransferReport, TransferStatus};
+pub use schedules::{ClaimedRun, NewSchedule, RunClaim, RunReport, Schedules};
+pub use shares::{ListedShare, NewShare, OpenShare, ShareChange, ShareLinks};
+pub use tokens::{NewToken, Tokens};
+pub use transfers::{NewTransfer, TransferFilter, TransferNews, TransferReport, TransferStatus, Transfers};
 pub use uploads::{
-    NewUpload, NumberedPiece, PieceWriter, Pieces, UploadDestination, UploadSettings, UploadStatus,
+    NewUpload, NumberedPiece, PieceWriter, Pieces, UploadDestination, UploadSettings, UploadStatus, Uploads,
 };
 
-use access::OwnProjects;
-use cache::Cache;
-use callers::Identity;
-use callers::TokenUses;
-use drives::QuotaShare;
-use holders::Holders;
+use cursor::SealKey;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result};
-use larder_drive::{Clock, Drive, KeyedLocks, retry_on_conflict};
+use larder_drive::{Clock, Drive, retry_on_conflict};
 use larder_store::ProjectStore;
-use logins::LogInLinks;
-use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::sync::{Arc, OnceLock, Weak};
-use transfers::RunningTransfers;
-use uploads::Writers;
+use std::sync::Arc;
 
 const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
 /// How long events of the audit log are kept by default: a year.
 const AUDIT_NS: i64 = 365 * DAY_NS;
 
 /// The dependencies of a team.
+#[derive(Clone)]
 pub struct TeamParts {
     /// The catalogs and chunks of all projects. The catalog of the first one has the records of the whole
     /// server.
@@ -120,46 +114,60 @@ impl Default for TeamSettings {
     }
 }
 
-/// The people of a server.
+/// What services are made of. Each takes only the parts that it needs.
+struct ServiceParts {
+    records: Records,
+    home: Arc<Drive>,
+    clock: Clock,
+    random: fn(&mut [u8]),
+    seal_key: Arc<SealKey>,
+    callers: Arc<Callers>,
+    holders: Arc<Holders>,
+    drives: Arc<Drives>,
+    access: Arc<Access>,
+}
+
+impl ServiceParts {
+    fn new(parts: TeamParts, audit_ns: i64) -> Result<Self> {
+        let catalog = parts.store.catalog(ProjectNumber::HOME, parts.clock.now())?;
+        let records = Records::new(catalog, &parts, audit_ns);
+        let seal_key = SealKey::new(&parts, &records);
+        let callers = Callers::new(&parts, &records);
+        let holders = Holders::new(&parts, &records);
+        let drives = Drives::new(&parts, &records, &holders);
+        let access = Access::new(&records, &callers, &drives);
+        let TeamParts { home, clock, random, .. } = parts;
+        Ok(Self { records, home, clock, random, seal_key, callers, holders, drives, access })
+    }
+}
+
+/// The people of a server. It hands out the services, and does what concerns all of them: sweeps, upgrades
+/// and the removal of users.
 pub struct Team {
-    /// This team, for the drives that ask it for quotas.
-    this: Weak<Self>,
     records: Records,
     store: Arc<dyn ProjectStore>,
     home: Arc<Drive>,
-    /// The open drives of the other projects.
-    drives: Mutex<HashMap<ProjectNumber, Arc<Drive>>>,
-    clock: Clock,
-    random: fn(&mut [u8]),
-    /// Accounts that can log in, by name.
-    identities: Cache<String, Identity>,
-    /// Tokens that were used recently, by key.
-    live_tokens: Cache<Vec<u8>, Token>,
-    /// Sessions that were used recently, by key.
-    live_sessions: Cache<Vec<u8>, BrowserSession>,
-    /// The links with which other browsers can log in.
-    log_in_links: LogInLinks,
-    /// The projects of users, by the name of the user.
-    own_projects: Cache<String, OwnProjects>,
-    shares: Cache<ProjectNumber, Arc<QuotaShare>>,
-    token_uses: TokenUses,
-    uploads: UploadSettings,
     /// The public URL, with which links begin.
     public_url: String,
     /// The display name of the OpenID provider.
     provider: Option<String>,
-    /// The pieces of uploads that are being received.
-    writers: Writers,
-    /// The devices that send contents which the server lacks.
-    holders: Holders,
-    /// Lets one request at a time publish an upload.
-    publications: KeyedLocks,
-    /// The requests with several commits that are being carried out.
-    open_requests: KeyedLocks,
-    /// The progress of transfers.
-    running: RunningTransfers,
-    /// Seals cursors, once one was needed.
-    sealer: OnceLock<Sealer>,
+    seal_key: Arc<SealKey>,
+    callers: Arc<Callers>,
+    holders: Arc<Holders>,
+    drives: Arc<Drives>,
+    access: Arc<Access>,
+    audit: Arc<AuditLog>,
+    repeats: Arc<Repeats>,
+    tokens: Arc<Tokens>,
+    shares: Arc<ShareLinks>,
+    uploads: Arc<Uploads>,
+    transfers: Arc<Transfers>,
+    schedules: Arc<Schedules>,
+    members: Arc<Members>,
+    projects: Arc<Projects>,
+    accounts: Arc<Accounts>,
+    invites: Arc<Invites>,
+    logins: Arc<LogIns>,
 }
 
 impl Team {
@@ -171,36 +179,49 @@ impl Team {
     /// # Errors
     /// `Corrupt` for damaged data; errors of the store.
     pub fn open(parts: TeamParts, settings: TeamSettings) -> Result<Arc<Self>> {
-        let TeamParts { store, home, clock, random } = parts;
-        let catalog = store.catalog(ProjectNumber::HOME, clock.now())?;
-        let team = Arc::new_cyclic(|this| Self {
-            this: this.clone(),
-            records: Records::new(catalog, home.clone(), random, settings.audit_ns),
+        let store = parts.store.clone();
+        let parts = ServiceParts::new(parts, settings.audit_ns)?;
+        let audit = AuditLog::new(&parts);
+        let repeats = Repeats::new(&parts);
+        let tokens = Tokens::new(&parts);
+        let shares = ShareLinks::new(&parts);
+        let uploads = Uploads::new(&parts, settings.uploads);
+        let transfers = Transfers::new(&parts);
+        let schedules = Schedules::new(&parts, &tokens);
+        let members = Members::new(&parts, &tokens, &shares, &uploads);
+        let projects = Projects::new(&parts, &members);
+        let accounts = Accounts::new(&parts, &tokens, &members);
+        let invites = Invites::new(&parts, &members, &accounts);
+        let logins = LogIns::new(&parts, &accounts);
+        let ServiceParts { records, home, seal_key, callers, holders, drives, access, .. } = parts;
+        let TeamSettings { public_url, provider, .. } = settings;
+        let team = Arc::new(Self {
+            records,
             store,
             home,
-            drives: Mutex::default(),
-            clock,
-            random,
-            identities: Cache::default(),
-            live_tokens: Cache::default(),
-            live_sessions: Cache::default(),
-            log_in_links: LogInLinks::default(),
-            own_projects: Cache::default(),
-            shares: Cache::default(),
-            token_uses: TokenUses::default(),
-            uploads: settings.uploads,
-            public_url: settings.public_url,
-            provider: settings.provider,
-            writers: Writers::default(),
-            holders: Holders::default(),
-            publications: KeyedLocks::default(),
-            open_requests: KeyedLocks::default(),
-            running: RunningTransfers::default(),
-            sealer: OnceLock::new(),
+            public_url,
+            provider,
+            seal_key,
+            callers,
+            holders,
+            drives,
+            access,
+            audit,
+            repeats,
+            tokens,
+            shares,
+            uploads,
+            transfers,
+            schedules,
+            members,
+            projects,
+            accounts,
+            invites,
+            logins,
         });
         team.upgrade()?;
-        team.renew_settings(ProjectNumber::HOME)?;
-        team.find_held(ProjectNumber::HOME, &team.home)?;
+        team.drives.renew_settings(ProjectNumber::HOME)?;
+        team.holders.find_held(ProjectNumber::HOME, &team.home)?;
         if let Err(error) = team.end_leaving_accounts() {
             // The next sweep goes on. A damaged project must not keep a server from starting.
             tracing::warn!(%error, "removal of a user not finished");
@@ -216,6 +237,96 @@ impl Team {
     /// Returns the records of the server.
     pub fn records(&self) -> &Records {
         &self.records
+    }
+
+    /// Returns the credentials of callers.
+    pub fn callers(&self) -> &Callers {
+        &self.callers
+    }
+
+    /// Returns the devices that hold contents.
+    pub fn holders(&self) -> &Arc<Holders> {
+        &self.holders
+    }
+
+    /// Returns the drives of all projects, to maintain them.
+    pub fn drives(&self) -> &Drives {
+        &self.drives
+    }
+
+    /// Returns the way into projects.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Returns the audit log.
+    pub fn audit(&self) -> &AuditLog {
+        &self.audit
+    }
+
+    /// Returns the answers to repeated requests.
+    pub fn repeats(&self) -> &Repeats {
+        &self.repeats
+    }
+
+    /// Returns the tokens of devices, and app passwords.
+    pub fn tokens(&self) -> &Tokens {
+        &self.tokens
+    }
+
+    /// Returns the share links.
+    pub fn shares(&self) -> &ShareLinks {
+        &self.shares
+    }
+
+    /// Returns the uploads that can be resumed.
+    pub fn uploads(&self) -> &Arc<Uploads> {
+        &self.uploads
+    }
+
+    /// Returns the transfers.
+    pub fn transfers(&self) -> &Transfers {
+        &self.transfers
+    }
+
+    /// Returns the schedules.
+    pub fn schedules(&self) -> &Schedules {
+        &self.schedules
+    }
+
+    /// Returns the members of projects.
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+
+    /// Returns the projects.
+    pub fn projects(&self) -> &Projects {
+        &self.projects
+    }
+
+    /// Returns the accounts of users.
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// Returns the invitations.
+    pub fn invites(&self) -> &Invites {
+        &self.invites
+    }
+
+    /// Returns the sessions of browsers, and the ways to begin one.
+    pub fn logins(&self) -> &LogIns {
+        &self.logins
+    }
+
+    /// Returns the sealer of this server, whose key stays the same after a restart. The first call generates
+    /// the key.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged key; errors of the catalog, except for a full disk: then the key is new after
+    /// the next start.
+    pub fn sealer(&self) -> Result<&Sealer> {
+        self.seal_key.sealer()
     }
 
     /// Returns the display name of the OpenID provider with which people can log in, if there is one.

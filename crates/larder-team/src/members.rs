@@ -3,16 +3,22 @@
 //! Optimistic locking: each commit about a member also writes the project, whose record counts the owners. A
 //! commit that adds a member also writes the account, which guards the names of the user's projects.
 
-use crate::access::{ProjectAction, permit};
+use crate::access::{Access, ProjectAction, permit};
 use crate::callers::Caller;
+use crate::drives::Drives;
 use crate::records::{
-    Account, AuditEvent, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, UnknownFields,
-    Versioned, of_project,
+    Account, AuditEvent, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, Records,
+    UnknownFields, Versioned, of_project,
 };
-use crate::{Team, retry};
+use crate::shares::ShareLinks;
+use crate::tokens::Tokens;
+use crate::uploads::Uploads;
+use crate::{ServiceParts, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Role};
+use larder_drive::Clock;
 use larder_store::CatalogChange;
 use larder_store::catalog::{RecordCursor, RecordTable};
+use std::sync::Arc;
 
 /// The most members of a project.
 const MEMBERS_MAX: u64 = 10_000;
@@ -35,20 +41,48 @@ pub struct ChangedMember {
     pub now: Option<Member>,
 }
 
-impl Team {
+/// The members of all projects.
+pub struct Members {
+    records: Records,
+    clock: Clock,
+    drives: Arc<Drives>,
+    access: Arc<Access>,
+    tokens: Arc<Tokens>,
+    shares: Arc<ShareLinks>,
+    uploads: Arc<Uploads>,
+}
+
+impl Members {
+    pub(crate) fn new(
+        parts: &ServiceParts,
+        tokens: &Arc<Tokens>,
+        shares: &Arc<ShareLinks>,
+        uploads: &Arc<Uploads>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            clock: parts.clock.clone(),
+            drives: parts.drives.clone(),
+            access: parts.access.clone(),
+            tokens: tokens.clone(),
+            shares: shares.clone(),
+            uploads: uploads.clone(),
+        })
+    }
+
     /// Returns a page of the members of a project, by name.
     ///
     /// # Errors
     /// `NotFound` for a project that the caller may not see; `Corrupt` for a damaged record; errors of the
     /// catalog.
-    pub fn members(
+    pub fn list(
         &self,
         by: &Caller,
         project: &str,
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<Member>> {
-        let found = self.locate(by, project)?;
+        let found = self.access.locate(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Describe)?;
         self.records.list(None, of_project(found.number), after, limit)
     }
@@ -59,7 +93,7 @@ impl Team {
     /// Errors of [`permit`]; `NotFound` for an unknown project or user; `Denied` for a new member who has to
     /// agree first, for another role of the last owner, beyond 10,000 members, and beyond 1,000 projects of
     /// the user; errors of the catalog.
-    pub fn set_member(&self, by: &Caller, project: &str, new: NewMember) -> Result<Prepared<Member>> {
+    pub fn set(&self, by: &Caller, project: &str, new: NewMember) -> Result<Prepared<Member>> {
         self.prepare_member(by, project, new, Precondition::Any)
     }
 
@@ -67,11 +101,11 @@ impl Team {
     /// favourites, because a viewer cannot remove them.
     ///
     /// # Errors
-    /// `NotFound` for a user who is not a member; errors of [`Team::set_member`], and of the store.
-    pub fn change_member(&self, by: &Caller, project: &str, new: &NewMember) -> Result<Member> {
+    /// `NotFound` for a user who is not a member; errors of [`Members::set`], and of the store.
+    pub fn change(&self, by: &Caller, project: &str, new: &NewMember) -> Result<Member> {
         let member = retry(|| {
-            let changed = self.set_member(by, project, new.clone())?;
-            let seen = self.member(changed.value.project, &new.user)?;
+            let changed = self.set(by, project, new.clone())?;
+            let seen = self.records.member(changed.value.project, &new.user)?;
             seen.ok_or_else(|| Error::not_found(format!("{} is not a member", new.user)))?;
             changed.commit()
         })?;
@@ -84,8 +118,8 @@ impl Team {
     /// Prepares a new member.
     ///
     /// # Errors
-    /// `Exists` if the user is a member; errors of [`Team::set_member`].
-    pub fn add_member(&self, by: &Caller, project: &str, new: NewMember) -> Result<Prepared<Member>> {
+    /// `Exists` if the user is a member; errors of [`Members::set`].
+    pub fn add(&self, by: &Caller, project: &str, new: NewMember) -> Result<Prepared<Member>> {
         self.prepare_member(by, project, new, Precondition::Absent)
     }
 
@@ -96,19 +130,19 @@ impl Team {
         new: NewMember,
         over: Precondition,
     ) -> Result<Prepared<Member>> {
-        let found = self.locate(by, project)?;
+        let found = self.access.locate(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Manage)?;
         let NewMember { user, role } = new;
         // Read first: a concurrent membership of the user changes this version, and causes a conflict.
-        let account = self.user(&user)?;
-        let is_member = self.member(found.number, &user)?.is_some();
+        let account = self.records.user(&user)?;
+        let is_member = self.records.member(found.number, &user)?.is_some();
         if over == Precondition::Absent && is_member {
             return Err(Error::exists(format!("{user} is a member already")));
         }
         if !is_member {
-            self.check_unasked(by, &user)?;
+            self.access.check_unasked(by, &user)?;
         }
-        let Versioned { version, record: mut project } = self.project(found.number)?;
+        let Versioned { version, record: mut project } = self.records.project(found.number)?;
         let mut changes = RecordChanges::default();
         let value = self.place(&mut changes, &mut project, &account, role)?;
         changes.put(&project, Precondition::Version(version));
@@ -123,8 +157,8 @@ impl Team {
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project; `Denied` for a token of the member, and for
     /// the last owner; errors of the catalog.
-    pub fn remove_member(&self, by: &Caller, project: &str, user: &str) -> Result<()> {
-        let found = self.locate_any(by, project)?;
+    pub fn remove(&self, by: &Caller, project: &str, user: &str) -> Result<()> {
+        let found = self.access.locate_any(by, project)?;
         let is_self = user == by.user;
         permit(
             by,
@@ -136,26 +170,26 @@ impl Team {
             by.must_have_password()?;
         }
         retry(|| {
-            let Some(seen) = self.member(found.number, user)? else { return self.settle() };
-            if self.leaving(user)?.is_some() {
+            let Some(seen) = self.records.member(found.number, user)? else { return self.records.settle() };
+            if self.records.leaving(user)?.is_some() {
                 // The removal of the user also ends this membership.
                 return Ok(());
             }
-            let Versioned { version, record: mut project } = self.project(found.number)?;
+            let Versioned { version, record: mut project } = self.records.project(found.number)?;
             let mut changes = RecordChanges::default();
             change_role(&mut changes, &mut project, &seen, None)?;
             // Removed before the commit: after a crash in between, a later user with this name would inherit
             // them.
-            self.end_shares_of(found.number, user)?;
+            self.shares.end_shares_of(found.number, user)?;
             changes.put(&project, Precondition::Version(version));
             changes.note(about(&project, by, "member-removed", user));
             self.records.commit(changes)
         })?;
         self.end_writer(found.number, user)?;
         // Again, for links that were made in between.
-        self.end_shares_of(found.number, user)?;
-        self.end_uploads_of(user, Some(found.number))?;
-        self.end_tokens_for(found.number, user)
+        self.shares.end_shares_of(found.number, user)?;
+        self.uploads.end_uploads_of(user, Some(found.number))?;
+        self.tokens.end_tokens_for(found.number, user)
     }
 
     /// Makes `to` an owner. If the caller is `to` or an admin, `to` also becomes the payer. An admin who was
@@ -166,18 +200,18 @@ impl Team {
     /// to be a member first, and for `home`, which has no payer; `QuotaExceeded` if the project does not fit
     /// into the quota of `to`; errors of the catalog.
     pub fn transfer_project(&self, by: &Caller, project: &str, to: &str) -> Result<()> {
-        let found = self.locate(by, project)?;
+        let found = self.access.locate(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Manage)?;
         if found.number == ProjectNumber::HOME {
             return Err(Error::denied("`home` belongs to the server: add an owner instead"));
         }
-        if self.member(found.number, to)?.is_none() {
-            self.check_unasked(by, to)?;
+        if self.records.member(found.number, to)?.is_none() {
+            self.access.check_unasked(by, to)?;
         }
         let is_agreed = by.user == to || by.is_admin();
         retry(|| {
-            let account = self.user(to)?;
-            let Versioned { version, record: mut project } = self.project(found.number)?;
+            let account = self.records.user(to)?;
+            let Versioned { version, record: mut project } = self.records.project(found.number)?;
             if is_agreed && project.payer.as_deref() != Some(to) {
                 self.check_payer(&account.record, found.number)?;
             }
@@ -185,7 +219,7 @@ impl Team {
             self.place(&mut changes, &mut project, &account, Role::Owner)?;
             if is_agreed {
                 project.payer = Some(to.to_owned());
-                let own = self.member(found.number, &by.user)?;
+                let own = self.records.member(found.number, &by.user)?;
                 let own = own.filter(|own| own.record.role == Role::Owner && own.record.user != to);
                 if let Some(own) = own {
                     change_role(&mut changes, &mut project, &own, Some(Role::Editor))?;
@@ -200,7 +234,7 @@ impl Team {
 
     fn check_payer(&self, account: &Account, project: ProjectNumber) -> Result<()> {
         let Account { name, quota_bytes, .. } = account;
-        if quota_bytes.map_or(Ok(true), |quota_bytes| self.can_pay(name, quota_bytes, project))? {
+        if quota_bytes.map_or(Ok(true), |quota_bytes| self.drives.can_pay(name, quota_bytes, project))? {
             return Ok(());
         }
         // Numbers would say how much the user has in other projects.
@@ -222,7 +256,7 @@ impl Team {
         let user = &account.record.name;
         // Written again, so that a concurrent membership or removal of this user causes a conflict.
         changes.put(&account.record, Precondition::Version(account.version));
-        if let Some(seen) = self.member(project.number, user)? {
+        if let Some(seen) = self.records.member(project.number, user)? {
             change_role(changes, project, &seen, Some(role))?;
             return Ok(Member { role, ..seen.record });
         }
@@ -244,7 +278,7 @@ impl Team {
             let what = format!("{} has {MEMBERS_MAX} members: remove one first", project.name);
             return Err(Error::denied(what));
         }
-        let member = self.new_member(project, user, role, self.free_label(user, project)?);
+        let member = self.new_member(project, user, role, self.access.free_label(user, project)?);
         add(changes, project, &member);
         Ok(member)
     }
@@ -254,8 +288,8 @@ impl Team {
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub(crate) fn join_home(&self, changes: &mut RecordChanges, user: &str, role: Role) -> Result<()> {
-        let Versioned { version, record: mut home } = self.project(ProjectNumber::HOME)?;
-        let member = self.new_member(&home, user, role, self.free_label(user, &home)?);
+        let Versioned { version, record: mut home } = self.records.project(ProjectNumber::HOME)?;
+        let member = self.new_member(&home, user, role, self.access.free_label(user, &home)?);
         add(changes, &mut home, &member);
         changes.put(&home, Precondition::Version(version));
         Ok(())
@@ -279,12 +313,12 @@ impl Team {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn changed_member(&self, change: &CatalogChange) -> Result<Option<ChangedMember>> {
+    pub fn changed(&self, change: &CatalogChange) -> Result<Option<ChangedMember>> {
         let CatalogChange::Record { table: RecordTable::Members, key } = change else { return Ok(None) };
         let Some((number, user)) = key.split_first_chunk() else { return Ok(None) };
         let number = ProjectNumber(u32::from_be_bytes(*number));
         let user = String::from_utf8_lossy(user).into_owned();
-        let now = self.member(number, &user)?.map(|kept| kept.record);
+        let now = self.records.member(number, &user)?.map(|kept| kept.record);
         Ok(Some(ChangedMember { user, now }))
     }
 
@@ -293,7 +327,7 @@ impl Team {
     /// # Errors
     /// `NotFound` for an unknown project; errors of the store.
     pub(crate) fn end_writer(&self, project: ProjectNumber, user: &str) -> Result<()> {
-        let drive = self.drive(project)?;
+        let drive = self.drives.open(project)?;
         drive.locks().end_locks_of(&drive, user)?;
         drive.forget_favourites(user)
     }

@@ -1,17 +1,21 @@
 //! Projects: adds, changes, lists, deletes and restores them. `members` changes who is in them, and `access`
 //! decides what members may do.
 
-use crate::access::{ID_LETTERS, ProjectAction, permit};
+use crate::access::{Access, ID_LETTERS, ProjectAction, permit};
 use crate::callers::Caller;
+use crate::drives::Drives;
+use crate::members::Members;
 use crate::passwords::random_letters;
 use crate::records::{
-    AuditEvent, FormerHistory, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, Versioned,
-    names_of_changed, unknown_project,
+    AuditEvent, FormerHistory, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, Records,
+    Versioned, names_of_changed, unknown_project,
 };
-use crate::{DAY_NS, Team, retry};
+use crate::{DAY_NS, ServiceParts, retry};
 use larder_core::{Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
+use larder_drive::Drive;
 use larder_protocol::QuotaSpace;
 use larder_store::catalog::{RecordCursor, RecordRange};
+use std::sync::Arc;
 
 /// The longest name of a project, in bytes. A number may follow it where a member sees it.
 const NAME_MAX_BYTES: usize = 100;
@@ -62,7 +66,28 @@ pub struct ListedProject {
     pub used_bytes: u64,
 }
 
-impl Team {
+/// The projects of a server.
+pub struct Projects {
+    records: Records,
+    home: Arc<Drive>,
+    random: fn(&mut [u8]),
+    drives: Arc<Drives>,
+    access: Arc<Access>,
+    members: Arc<Members>,
+}
+
+impl Projects {
+    pub(crate) fn new(parts: &ServiceParts, members: &Arc<Members>) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            random: parts.random,
+            drives: parts.drives.clone(),
+            access: parts.access.clone(),
+            members: members.clone(),
+        })
+    }
+
     /// Prepares a project with the caller's user as its owner, who also pays for it. Its root folder is
     /// created when it is first opened.
     ///
@@ -71,7 +96,7 @@ impl Team {
     /// beyond 10,000 projects or 1,000 of the user; `QuotaExceeded` for a user with the quota 0, unless
     /// an admin adds the project; `Exists` if the user sees another project under this name; `Invalid` for a
     /// bad name; `NotFound` if the user does not exist; errors of the catalog.
-    pub fn add_project(&self, by: &Caller, new: NewProject) -> Result<Prepared<Project>> {
+    pub fn add(&self, by: &Caller, new: NewProject) -> Result<Prepared<Project>> {
         let NewProject { name, quota_bytes, history_days } = new;
         by.must_manage_own()?;
         if quota_bytes.is_some() {
@@ -79,7 +104,7 @@ impl Team {
         }
         let name = checked_name(&name)?;
         // Read first: a concurrent membership of the user changes this version, and causes a conflict.
-        let account = self.user(&by.user)?;
+        let account = self.records.user(&by.user)?;
         // Strangers who sign up have no quota. Folders and attributes take space, too, which no quota counts.
         if account.record.quota_bytes == Some(0) && !by.is_admin() {
             let error = Error::new(ErrorKind::QuotaExceeded, format!("{} has no room for projects", by.user));
@@ -95,8 +120,8 @@ impl Team {
         let id = format!("p{}", random_letters(self.random, ID_LETTERS));
         let payer = Some(by.user.clone());
         let mut project = Project { payer, quota_bytes, history_days, ..Project::new(number, id, name) };
-        let label = self.own_label(&by.user, &project)?;
-        let member = self.new_member(&project, &by.user, Role::Owner, label);
+        let label = self.access.own_label(&by.user, &project)?;
+        let member = self.members.new_member(&project, &by.user, Role::Owner, label);
         project.count(None, Some(member.role));
         let mut changes = RecordChanges::default();
         changes.put(&account.record, Precondition::Version(account.version));
@@ -115,7 +140,7 @@ impl Team {
     /// Errors of [`permit`]; `Denied` for the name and the history of `home`; `Conflict` if the project was
     /// changed since; `Exists` if the caller sees another project under the new name; `Invalid` for a bad
     /// name; errors of the catalog.
-    pub fn change_project(
+    pub fn change(
         &self,
         by: &Caller,
         seen: &Versioned<Project>,
@@ -124,7 +149,7 @@ impl Team {
         let ProjectChange { name, quota_bytes, history_days } = change;
         let number = seen.record.number;
         let action = if quota_bytes.is_some() { ProjectAction::Administer } else { ProjectAction::Manage };
-        permit(by, number, self.role_in(number, &by.user)?, action)?;
+        permit(by, number, self.access.role_in(number, &by.user)?, action)?;
         if seen.record.purge_at.is_some() {
             return Err(unknown_project());
         }
@@ -152,18 +177,18 @@ impl Team {
         let event = by.event("project-changed", &after.id);
         changes.note(AuditEvent { project: Some(number), settings, purge_at, ..event });
         self.records.commit(changes)?;
-        self.renew_settings(number)?;
-        self.project(number)
+        self.drives.renew_settings(number)?;
+        self.records.project(number)
     }
 
     /// Sets the retention of a project's history, in days. A shorter retention applies only after a grace
     /// period, in which the change can be undone. Returns the end of this period.
     fn set_history(&self, project: &mut Project, days: Option<u32>) -> Option<Timestamp> {
-        let length_ns = self.history_ns(project);
+        let length_ns = self.drives.history_ns(project);
         project.history_days = days;
         project.former_history = None;
-        if self.history_ns(project) < length_ns {
-            let until = self.end_after(HISTORY_GRACE_NS);
+        if self.drives.history_ns(project) < length_ns {
+            let until = self.records.end_after(HISTORY_GRACE_NS);
             project.former_history = Some(FormerHistory { length_ns, until });
         }
         project.former_history.map(|former| former.until)
@@ -171,14 +196,14 @@ impl Team {
 
     /// Lets `user` see a project under its new name, if the user is a member.
     fn rename_for(&self, changes: &mut RecordChanges, user: &str, project: &Project) -> Result<()> {
-        let Some(Versioned { version, record: member }) = self.member(project.number, user)? else {
+        let Some(Versioned { version, record: member }) = self.records.member(project.number, user)? else {
             return Ok(());
         };
         if member.label == project.name {
             return Ok(());
         }
-        let account = self.user(user)?;
-        let label = self.own_label(user, project)?;
+        let account = self.records.user(user)?;
+        let label = self.access.own_label(user, project)?;
         changes.put(&account.record, Precondition::Version(account.version));
         changes.put(&Member { label, ..member }, Precondition::Version(version));
         Ok(())
@@ -189,24 +214,24 @@ impl Team {
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project; `Denied` for `home`; errors of the catalog.
-    pub fn delete_project(&self, by: &Caller, project: &str) -> Result<Timestamp> {
+    pub fn delete(&self, by: &Caller, project: &str) -> Result<Timestamp> {
         let (number, purge_at) = retry(|| {
             let Versioned { version, record: before } = self.find_managed(by, project)?;
             let number = before.number;
             if let Some(purge_at) = before.purge_at {
-                return self.settle().map(|()| (number, purge_at));
+                return self.records.settle().map(|()| (number, purge_at));
             }
             if before.number == ProjectNumber::HOME {
                 return Err(Error::denied("`home` cannot be deleted"));
             }
-            let purge_at = self.end_after(RESTORABLE_NS);
+            let purge_at = self.records.end_after(RESTORABLE_NS);
             let mut changes = RecordChanges::default();
             let event = by.event("project-deleted", &before.id);
             changes.note(AuditEvent { project: Some(before.number), purge_at: Some(purge_at), ..event });
             changes.put(&Project { purge_at: Some(purge_at), ..before }, Precondition::Version(version));
             self.records.commit(changes).map(|()| (number, purge_at))
         })?;
-        self.end_fetching(number);
+        self.drives.end_fetching(number);
         Ok(purge_at)
     }
 
@@ -215,28 +240,28 @@ impl Team {
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project, and once its purge has begun; `Denied` if
     /// devices hold contents of it, and of too many others by now; errors of the catalog.
-    pub fn restore_project(&self, by: &Caller, project: &str) -> Result<()> {
+    pub fn restore(&self, by: &Caller, project: &str) -> Result<()> {
         let number = retry(|| {
             let Versioned { version, record: before } = self.find_managed(by, project)?;
             let number = before.number;
             if before.purge_at.is_none() {
-                return self.settle().map(|()| number);
+                return self.records.settle().map(|()| number);
             }
-            self.check_place_again(number)?;
+            self.drives.check_place_again(number)?;
             let mut changes = RecordChanges::default();
             let event = by.event("project-restored", &before.id);
             changes.note(AuditEvent { project: Some(before.number), ..event });
             changes.put(&Project { purge_at: None, ..before }, Precondition::Version(version));
             self.records.commit(changes).map(|()| number)
         })?;
-        self.resume_fetching(number)
+        self.drives.resume_fetching(number)
     }
 
     /// Returns a project in use, or one that can be restored, if the caller may manage it.
     fn find_managed(&self, by: &Caller, project: &str) -> Result<Versioned<Project>> {
-        let found = self.locate_any(by, project)?;
+        let found = self.access.locate_any(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Manage)?;
-        let project = self.project(found.number)?;
+        let project = self.records.project(found.number)?;
         if project.record.is_purged { Err(unknown_project()) } else { Ok(project) }
     }
 
@@ -245,7 +270,7 @@ impl Team {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn projects(
+    pub fn list(
         &self,
         by: &Caller,
         is_deleted: bool,
@@ -265,7 +290,7 @@ impl Team {
         let mut items = Vec::new();
         for project in found {
             let Project { number, purge_at, is_purged, .. } = project.record;
-            let role = self.role_in(number, &by.user)?;
+            let role = self.access.role_in(number, &by.user)?;
             let is_shown = permit(by, number, role, ProjectAction::Describe).is_ok();
             if is_shown && !is_purged && purge_at.is_some() == is_deleted {
                 items.push(self.describe(by, project)?);
@@ -279,9 +304,9 @@ impl Team {
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project; errors of the catalog.
     pub fn listed(&self, by: &Caller, project: &str) -> Result<ListedProject> {
-        let found = self.locate_any(by, project)?;
+        let found = self.access.locate_any(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Describe)?;
-        self.describe(by, self.project(found.number)?)
+        self.describe(by, self.records.project(found.number)?)
     }
 
     fn describe(&self, by: &Caller, mut project: Versioned<Project>) -> Result<ListedProject> {
@@ -289,12 +314,12 @@ impl Team {
         let former = project.record.former_history;
         project.record.former_history = former.filter(|former| now < former.until);
         let number = project.record.number;
-        let own = self.own_project(number, &by.user)?;
+        let own = self.access.own_project(number, &by.user)?;
         let name = own.as_ref().map_or_else(|| project.record.name.clone(), |own| own.name.to_string());
         Ok(ListedProject {
             name,
             role: own.map(|own| own.role),
-            used_bytes: self.shown_size(number),
+            used_bytes: self.drives.shown_size(number),
             project,
         })
     }
@@ -303,7 +328,7 @@ impl Team {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn project_id(&self, number: ProjectNumber) -> Result<Option<String>> {
+    pub fn id_of(&self, number: ProjectNumber) -> Result<Option<String>> {
         let found: Option<Versioned<Project>> = self.records.find(&Project::key_of(number))?;
         Ok(found.map(|kept| kept.record).filter(|project| !project.is_purged).map(|project| project.id))
     }
@@ -316,13 +341,16 @@ impl Team {
     pub fn space_of(&self, by: &Caller) -> Result<QuotaSpace> {
         let mut used_bytes: u64 = 0;
         let mut left_bytes: u64 = 0;
-        if let Some(quota_bytes) = self.user(&by.user)?.record.quota_bytes.filter(|bytes| *bytes > 0) {
-            used_bytes = self.used_by(&by.user)?;
+        if let Some(quota_bytes) = self.records.user(&by.user)?.record.quota_bytes.filter(|bytes| *bytes > 0)
+        {
+            used_bytes = self.drives.used_by(&by.user)?;
             left_bytes = quota_bytes.saturating_sub(used_bytes);
         } else {
-            let projects = self.visible_projects(by)?;
+            let projects = self.access.visible_projects(by)?;
             // One that cannot be read must not keep the user from the others.
-            for usage in projects.iter().filter_map(|project| self.drive(project.number).ok()?.usage().ok()) {
+            for usage in
+                projects.iter().filter_map(|project| self.drives.open(project.number).ok()?.usage().ok())
+            {
                 used_bytes = used_bytes.saturating_add(usage.used_bytes);
                 left_bytes = left_bytes.saturating_add(usage.available_bytes);
             }

@@ -31,16 +31,16 @@ impl Team {
     /// removal, [`Team::sweep`], the next start or another call finishes it.
     pub fn remove_user(&self, by: &Caller, name: &str) -> Result<()> {
         by.must_be_admin()?;
-        self.check_presence(by)?;
+        self.callers.check_presence(by)?;
         retry(|| {
             let Versioned { version, record: account } =
-                self.account(name)?.ok_or_else(|| unknown_user(name))?;
+                self.records.account(name)?.ok_or_else(|| unknown_user(name))?;
             if account.state == AccountState::Leaving {
                 return Ok(());
             }
             let mut changes = RecordChanges::default();
             if account.is_active_admin() {
-                self.drop_admin(&mut changes, name)?;
+                self.accounts.drop_admin(&mut changes, name)?;
             }
             self.end_ownerships(&mut changes, name)?;
             let leaving = Account { state: AccountState::Leaving, ..account };
@@ -58,11 +58,11 @@ impl Team {
     /// # Errors
     /// `Denied` if a project has no other owner; errors of the catalog.
     fn end_ownerships(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
-        let mut owned = self.memberships(user)?;
+        let mut owned = self.records.memberships(user)?;
         owned.retain(|member| member.record.role == Role::Owner);
         let mut alone = Vec::new();
         for member in &owned {
-            let Project { name, owners, purge_at, .. } = self.project(member.record.project)?.record;
+            let Project { name, owners, purge_at, .. } = self.records.project(member.record.project)?.record;
             if owners <= 1 && purge_at.is_none() {
                 alone.push(name);
             }
@@ -83,7 +83,7 @@ impl Team {
     /// Subtracts a user who is being removed from the number of a project's owners. The record of the member
     /// keeps the role until the membership ends. Only that end is reported to the other members.
     fn end_ownership(&self, changes: &mut RecordChanges, member: &Versioned<Member>) -> Result<()> {
-        let Versioned { version, record: mut project } = self.project(member.record.project)?;
+        let Versioned { version, record: mut project } = self.records.project(member.record.project)?;
         let user = &member.record.user;
         project.count(Some(Role::Owner), Some(Role::Viewer));
         if project.owners == 0 && project.purge_at.is_none() {
@@ -96,7 +96,7 @@ impl Team {
     }
 
     fn demote(&self, changes: &mut RecordChanges, member: &Versioned<Member>) -> Result<()> {
-        let Versioned { version, record: mut project } = self.project(member.record.project)?;
+        let Versioned { version, record: mut project } = self.records.project(member.record.project)?;
         // Until another owner takes the project over, or an admin names one, its files count for no user.
         project.payer = project.payer.filter(|payer| *payer != member.record.user);
         change_role(changes, &mut project, member, Some(Role::Viewer))?;
@@ -108,21 +108,21 @@ impl Team {
     fn end_account(&self, name: &str) -> Result<()> {
         while self.end_membership(name)? {}
         retry(|| {
-            let Some(account) = self.leaving(name)? else { return Ok(()) };
-            self.end_uploads_of(name, None)?;
-            self.end_schedules_of(name)?;
-            self.end_transfers_of(name)?;
-            self.end_invites_by(&account)?;
+            let Some(account) = self.records.leaving(name)? else { return Ok(()) };
+            self.uploads.end_uploads_of(name, None)?;
+            self.schedules.end_schedules_of(name)?;
+            self.transfers.end_transfers_of(name)?;
+            self.invites.end_invites_by(&account)?;
             let mut changes = RecordChanges::default();
             changes.expect(&account);
             changes.forget(GuardRecord::TABLE, last_code_of(name).into_bytes());
-            self.forget_sessions(&mut changes, name)?;
+            self.logins.forget_sessions(&mut changes, name)?;
             self.records.commit(changes)
         })?;
         retry(|| {
-            let Some(mut account) = self.leaving(name)? else { return Ok(()) };
+            let Some(mut account) = self.records.leaving(name)? else { return Ok(()) };
             let mut changes = RecordChanges::default();
-            self.forget_tokens(&mut changes, name)?;
+            self.tokens.forget_tokens(&mut changes, name)?;
             account.record.forget_passkeys(&mut changes);
             forget_preferences(&mut changes, name);
             changes.remove(&account);
@@ -134,16 +134,16 @@ impl Team {
     /// Returns false if there is none.
     fn end_membership(&self, name: &str) -> Result<bool> {
         retry(|| {
-            let Some(account) = self.leaving(name)? else { return Ok(false) };
+            let Some(account) = self.records.leaving(name)? else { return Ok(false) };
             let member: Option<Versioned<Member>> =
                 self.records.find_in(Some(Member::BY_USER), name.as_bytes())?;
             let Some(mut seen) = member else { return Ok(false) };
-            let Versioned { version, record: mut project } = self.project(seen.record.project)?;
+            let Versioned { version, record: mut project } = self.records.project(seen.record.project)?;
             if !project.is_purged {
-                self.end_writer(project.number, name)?;
+                self.members.end_writer(project.number, name)?;
             }
             // Before the membership: afterwards, nothing would find them.
-            self.end_shares_of(project.number, name)?;
+            self.shares.end_shares_of(project.number, name)?;
             if seen.record.role == Role::Owner {
                 // The ownership ended together with the access.
                 seen.record.role = Role::Viewer;

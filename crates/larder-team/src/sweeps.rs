@@ -33,12 +33,12 @@ impl Team {
     pub fn sweep(&self) -> Result<()> {
         first_error([
             self.remove_ended_records().map(drop),
-            self.end_expired_tokens(),
-            self.end_unused_sessions(),
-            self.end_expired_shares(),
-            self.end_expired_uploads(),
-            self.renew_schedules(),
-            self.end_expired_transfers(),
+            self.tokens.end_expired_tokens(),
+            self.logins.end_unused_sessions(),
+            self.shares.end_expired_shares(),
+            self.uploads.end_expired_uploads(),
+            self.schedules.renew_all(),
+            self.transfers.end_expired_transfers(),
             self.end_leaving_accounts(),
             self.purge_projects(),
         ])
@@ -83,13 +83,11 @@ impl Team {
             changes.put(&Project { is_purged: true, ..seen.record }, Precondition::Version(seen.version));
             self.records.commit(changes)?;
         }
-        // `Team::drive` does not open it again.
-        let closed = self.drives.lock().remove(&number);
-        drop(closed);
+        self.drives.close_purged(number);
         self.remove_members(number)?;
-        self.end_invites_to(number)?;
-        self.end_shares_in(number)?;
-        self.end_transfers_in(number)?;
+        self.invites.end_invites_to(number)?;
+        self.shares.end_shares_in(number)?;
+        self.transfers.end_transfers_in(number)?;
         let mut steps = 0;
         while steps < STEPS_MAX && self.store.forget(number, KEYS_AT_ONCE)? > 0 {
             steps += 1;
@@ -108,7 +106,7 @@ impl Team {
             }
             let mut changes = RecordChanges::default();
             for member in &members {
-                self.end_tokens_for(number, &member.record.user)?;
+                self.tokens.end_tokens_for(number, &member.record.user)?;
                 changes.remove(member);
             }
             self.records.commit(changes)?;
@@ -116,7 +114,7 @@ impl Team {
     }
 
     fn remove_project(&self, number: ProjectNumber) -> Result<()> {
-        let project = self.project(number)?;
+        let project = self.records.project(number)?;
         let count = self.records.guard(PROJECTS)?;
         let mut changes = RecordChanges::default();
         changes.note(AuditEvent {

@@ -3,15 +3,18 @@
 //! A secret is 256 random bits and is shown once; only its hash is stored. A token has the present
 //! permissions of its user, within its own scope.
 
-use crate::callers::Caller;
+use crate::access::Access;
+use crate::callers::{Caller, Callers};
 use crate::records::{
-    AuditEvent, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Scopes, Stored, Token, TokenKind,
-    UnknownFields, Versioned, unknown_project,
+    AuditEvent, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Records, Scopes, Stored, Token,
+    TokenKind, UnknownFields, Versioned, unknown_project,
 };
-use crate::{Team, retry};
+use crate::{ServiceParts, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
+use larder_drive::{Clock, Drive};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RawTable, RecordCursor, RecordRange};
+use std::sync::Arc;
 
 /// The longest name, in bytes. Names of conflict copies include it.
 const NAME_MAX_BYTES: usize = 64;
@@ -57,7 +60,28 @@ impl NewToken {
     }
 }
 
-impl Team {
+/// The tokens of devices, and app passwords.
+pub struct Tokens {
+    records: Records,
+    home: Arc<Drive>,
+    clock: Clock,
+    random: fn(&mut [u8]),
+    callers: Arc<Callers>,
+    access: Arc<Access>,
+}
+
+impl Tokens {
+    pub(crate) fn new(parts: &ServiceParts) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            clock: parts.clock.clone(),
+            random: parts.random,
+            callers: parts.callers.clone(),
+            access: parts.access.clone(),
+        })
+    }
+
     /// Prepares a token for the user of `by`. Returns it with its secret, which is not stored. A token that
     /// replaces an earlier one has its id, and so its rules and schedules.
     ///
@@ -65,8 +89,8 @@ impl Team {
     /// `Invalid` for a bad name or end; `NotFound` for a project that the user is not a member of; `Denied`
     /// for a user who is not there, if the account has changed since `by` was authenticated, and if the user
     /// has 256 tokens; errors of the catalog.
-    pub fn make_token(&self, by: &Caller, new: NewToken) -> Result<Prepared<(Token, String)>> {
-        self.check_presence(by)?;
+    pub fn make(&self, by: &Caller, new: NewToken) -> Result<Prepared<(Token, String)>> {
+        self.callers.check_presence(by)?;
         let NewToken { name, kind, scopes, only, expires, replaces } = new;
         check_name(&name)?;
         let made = self.clock.now();
@@ -74,10 +98,10 @@ impl Team {
             return Err(Error::invalid("expires: expected a time in the future"));
         }
         let user = &by.user;
-        let account = self.user(user)?;
+        let account = self.records.user(user)?;
         by.check_account(&account.record)?;
         if let Some(project) = only
-            && self.role_in(project, user)?.is_none()
+            && self.access.role_in(project, user)?.is_none()
         {
             return Err(unknown_project());
         }
@@ -128,7 +152,7 @@ impl Team {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn tokens(
+    pub fn list(
         &self,
         user: Option<&str>,
         after: Option<&RecordCursor>,
@@ -140,18 +164,18 @@ impl Team {
         }
     }
 
-    /// Does the same as [`Team::tokens`] for devices only. `limit` counts app passwords, too, so a page may
+    /// Does the same as [`Tokens::list`] for devices only. `limit` counts app passwords, too, so a page may
     /// have fewer devices.
     ///
     /// # Errors
-    /// Same as [`Team::tokens`].
+    /// Same as [`Tokens::list`].
     pub fn devices(
         &self,
         user: Option<&str>,
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<Token>> {
-        let mut page = self.tokens(user, after, limit)?;
+        let mut page = self.list(user, after, limit)?;
         page.items.retain(|token| token.kind == TokenKind::Device);
         Ok(page)
     }
@@ -173,7 +197,7 @@ impl Team {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn count_tokens(&self, user: &str) -> Result<usize> {
+    pub fn count(&self, user: &str) -> Result<usize> {
         Ok(self.records.guard(&guard_of(user))?.record.count as usize)
     }
 
@@ -182,7 +206,7 @@ impl Team {
     /// # Errors
     /// `NotFound` if there is none, or if it belongs to another user and the caller does not manage those;
     /// errors of the catalog.
-    pub fn token(&self, by: &Caller, id: &str) -> Result<Versioned<Token>> {
+    pub fn find(&self, by: &Caller, id: &str) -> Result<Versioned<Token>> {
         let found: Option<Versioned<Token>> = self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
         let seen = found.filter(|kept| kept.record.user == by.user || by.manages_all_tokens());
         seen.ok_or_else(|| Error::not_found(format!("there is no device or app password {id}")))
@@ -192,14 +216,15 @@ impl Team {
     /// that no other device of the caller's user has.
     ///
     /// # Errors
-    /// `NotFound` for an unknown or ambiguous name, with the names of the devices; errors of [`Team::token`].
-    pub fn token_named(&self, by: &Caller, name: &str) -> Result<Token> {
+    /// `NotFound` for an unknown or ambiguous name, with the names of the devices; errors of
+    /// [`Tokens::find`].
+    pub fn named(&self, by: &Caller, name: &str) -> Result<Token> {
         match by.token() {
-            Some(own) if name == CURRENT => return Ok(self.token(by, &own.id)?.record),
+            Some(own) if name == CURRENT => return Ok(self.find(by, &own.id)?.record),
             None if name == CURRENT => return Err(Error::not_found("no device has sent this: name one")),
             _ => {}
         }
-        match self.token(by, name) {
+        match self.find(by, name) {
             // Credentials for one project learn no names of devices.
             Err(error) if error.kind() == ErrorKind::NotFound && by.only.is_none() => {}
             found => return Ok(found?.record),
@@ -225,10 +250,10 @@ impl Team {
     /// that no device has means the one that sends the request.
     ///
     /// # Errors
-    /// Errors of [`Team::token_named`].
+    /// Errors of [`Tokens::named`].
     pub fn device_named(&self, by: &Caller, name: &str) -> Result<Token> {
         let own = by.token().filter(|own| own.kind == TokenKind::Device && !Token::is_id(name));
-        match (self.token_named(by, name), own) {
+        match (self.named(by, name), own) {
             (Err(error), Some(own)) if error.kind() == ErrorKind::NotFound => Ok(own.clone()),
             (found, _) => found,
         }
@@ -237,12 +262,12 @@ impl Team {
     /// Renames a token.
     ///
     /// # Errors
-    /// Errors of [`Team::token`]; `Denied` for another app password whose scope is not `admin`; `Invalid` for
-    /// a bad name.
-    pub fn rename_token(&self, by: &Caller, id: &str, name: &str) -> Result<()> {
+    /// Errors of [`Tokens::find`]; `Denied` for another app password whose scope is not `admin`; `Invalid`
+    /// for a bad name.
+    pub fn rename(&self, by: &Caller, id: &str, name: &str) -> Result<()> {
         check_name(name)?;
         retry(|| {
-            let Versioned { version, record: token } = self.token(by, id)?;
+            let Versioned { version, record: token } = self.find(by, id)?;
             if !by.is_itself(&token) {
                 by.must_manage_own()?;
             }
@@ -257,12 +282,12 @@ impl Team {
     /// remove itself.
     ///
     /// # Errors
-    /// `NotFound`, as for [`Team::token`]; errors of [`Team::check_presence`], and of the catalog.
-    pub fn remove_token(&self, by: &Caller, id: &str) -> Result<()> {
+    /// `NotFound`, as for [`Tokens::find`]; errors of [`crate::Callers::check_presence`], and of the catalog.
+    pub fn remove(&self, by: &Caller, id: &str) -> Result<()> {
         retry(|| {
-            let token = self.token(by, id)?;
+            let token = self.find(by, id)?;
             if !by.is_itself(&token.record) {
-                self.check_presence(by)?;
+                self.callers.check_presence(by)?;
             }
             let mut changes = RecordChanges::default();
             changes.note(AuditEvent { project: token.record.only, ..by.event("token-removed", id) });

@@ -128,7 +128,7 @@ impl Team {
         };
         let server_role = if role == Role::Owner { ServerRole::Admin } else { ServerRole::User };
         let mut changes = RecordChanges::default();
-        self.admit(&mut changes, &new_account(name, server_role, hash), Some(role))?;
+        self.accounts.admit(&mut changes, &new_account(name, server_role, hash), Some(role))?;
         changes.forget_raw(RawTable::Users, key.clone());
         self.records.commit(changes)
     }

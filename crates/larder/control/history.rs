@@ -275,7 +275,7 @@ pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
         let what = "this is a mount of a server's project";
         return Err(Error::invalid(what).advise("run this on the machine of the server"));
     }
-    let Some(path) = path else { return opened.team()?.purge_deleted(&actor::server()) };
+    let Some(path) = path else { return opened.team()?.drives().purge_deleted(&actor::server()) };
     match opened.drive.purge_deleted_in(&actor::server(), path)? {
         0 => Err(Error::not_found(format!("nothing was deleted at {path}"))
             .advise("`larder deleted FOLDER` lists what was deleted there")),

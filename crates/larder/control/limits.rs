@@ -147,7 +147,7 @@ impl Operator {
             Some(LimitedAccount::User(object) | LimitedAccount::Device(object)) => object.as_str(),
             Some(LimitedAccount::File(_) | LimitedAccount::Fetch(_)) | None => SERVER,
         };
-        Ok(self.team()?.noted(&Caller::operator(""), "limits-changed", object))
+        Ok(self.team()?.audit().noted(&Caller::operator(""), "limits-changed", object))
     }
 
     /// Rejects users and devices that do not exist: their limits would apply to a later one with the same

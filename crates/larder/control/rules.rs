@@ -127,9 +127,9 @@ impl<'a> RulesEditor<'a> {
 }
 
 fn find_device(team: &Team, device: &str) -> Result<Token> {
-    match team.token(&Caller::operator(""), device) {
+    match team.tokens().find(&Caller::operator(""), device) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            let mut same = team.devices_named(device)?;
+            let mut same = team.tokens().devices_named(device)?;
             if same.len() > 1 {
                 return Err(Error::invalid(format!("{} devices are named {device}: give an id", same.len())));
             }

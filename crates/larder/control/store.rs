@@ -186,8 +186,8 @@ impl From<Rebuilt> for RebuildAnswer {
 fn project_name(opened: &OpenDrive, project: ProjectNumber) -> String {
     let name = || {
         let team = opened.team()?;
-        let id = team.project_id(project)?.unwrap_or_default();
-        Ok::<_, Error>(team.listed(&Caller::operator(""), &id)?.name)
+        let id = team.projects().id_of(project)?.unwrap_or_default();
+        Ok::<_, Error>(team.projects().listed(&Caller::operator(""), &id)?.name)
     };
     name().unwrap_or_else(|_| format!("project {project}"))
 }

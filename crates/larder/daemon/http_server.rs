@@ -101,7 +101,7 @@ impl HttpServer {
         let settings =
             TeamSettings { uploads: http.uploads, public_url, provider, ..TeamSettings::default() };
         let team = metrics.opened.team_with(settings)?;
-        let password = team.ensure_admin(admin_password)?;
+        let password = team.accounts().ensure_admin(admin_password)?;
         let all = LimitTable::saved(drive.catalog())?;
         let saved = all.without_gone(&team)?;
         saved.save(drive, &all, Vec::new())?;

@@ -116,7 +116,7 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
     let (http_server, metrics) = match plan.http.as_ref().zip(socket) {
         Some((http, socket)) => {
             let mut http_server = HttpServer::open(http, socket, metrics, plan.admin_password)?;
-            opened.team()?.note_settings(&recorded(&plan.store, http));
+            opened.team()?.audit().note_settings(&recorded(&plan.store, http));
             ready.password = http_server.password.take();
             ready.url = Some(http_server.url.clone());
             ready.is_local_only = http.listen.ip().is_loopback();

@@ -32,9 +32,9 @@ pub async fn run(operator: Arc<Operator>) {
         let is_set_back = earlier.0.saturating_sub(seen.0) > SET_BACK_NS;
         let claim = move |team: &Team| {
             if is_set_back {
-                team.renew_schedules()?;
+                team.schedules().renew_all()?;
             }
-            team.claim_run(None)
+            team.schedules().claim_run(None)
         };
         match with_team(&operator, claim).await.map(|claim| claim.run) {
             Ok(Some(run)) => carry_out(&operator, run).await,
@@ -49,7 +49,7 @@ pub async fn run(operator: Arc<Operator>) {
 
 /// Returns true if a schedule says when the server does this.
 pub async fn is_scheduled(operator: &Arc<Operator>, task: ServerTask) -> bool {
-    with_team(operator, move |team| team.is_scheduled(task)).await.unwrap_or(false)
+    with_team(operator, move |team| team.schedules().is_scheduled(task)).await.unwrap_or(false)
 }
 
 /// Sets its flag when it is dropped, so that the end of the process also ends the task.
@@ -101,7 +101,7 @@ async fn carry_out(operator: &Arc<Operator>, run: ClaimedRun) {
 fn execute(operator: &Operator, task: ServerTask, since: Timestamp) -> Result<RunOutcome> {
     let request = match task {
         ServerTask::AuditReport => {
-            let counts = operator.opened().team()?.audit_report(since)?;
+            let counts = operator.opened().team()?.audit().report(since)?;
             return Ok(RunOutcome { counts, error: None });
         }
         ServerTask::GarbageCollection => StoreRequest::Gc { accept_clock: false },
@@ -118,7 +118,7 @@ fn execute(operator: &Operator, task: ServerTask, since: Timestamp) -> Result<Ru
 
 async fn report(operator: &Arc<Operator>, id: &str, report: RunReport) -> Result<()> {
     let id = id.to_owned();
-    with_team(operator, move |team| team.report_run(None, &id, &report)).await
+    with_team(operator, move |team| team.schedules().report_run(None, &id, &report)).await
 }
 
 /// Runs `work` on a thread that may block.

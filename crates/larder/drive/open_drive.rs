@@ -188,7 +188,7 @@ impl OpenDrive {
         }
         // A record that cannot be read may have restored what now seems deleted.
         self.store.check_complete()?;
-        let purged = self.team()?.maintain_projects().unwrap_or_else(|error| {
+        let purged = self.team()?.drives().maintain_projects().unwrap_or_else(|error| {
             tracing::warn!(%error, "history not purged");
             0
         });
@@ -282,7 +282,7 @@ impl OpenDrive {
             sync.end();
         }
         if let Some(team) = &*self.team.lock() {
-            team.stop_fetching();
+            team.drives().stop_fetching();
         }
         self.drive.stop_fetching();
     }

@@ -1,5 +1,5 @@
 //! Remembers for some minutes that a user has sent the password to a server, so that several commands ask for
-//! it once. The server decides what a session may do: see [`larder_team::Team::check_presence`].
+//! it once. The server decides what a session may do: see [`larder_team::Callers::check_presence`].
 //!
 //! | file | content |
 //! |---|---|

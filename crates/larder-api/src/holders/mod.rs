@@ -12,7 +12,7 @@ use crate::{Body, Incoming, Service, answer};
 use http::{Response, StatusCode, request};
 use larder_core::Error;
 use larder_protocol::{PUSHED_MAX_BYTES, WireHeld, WireWays};
-use larder_team::Caller;
+use larder_team::{Caller, ChunksOfFile};
 use std::sync::Arc;
 
 /// Records that the caller's device has the chunks of some contents.
@@ -29,7 +29,7 @@ pub(crate) async fn hold(
         let held: WireHeld =
             serde_json::from_slice(&body).map_err(|error| Failure::invalid("body", error))?;
         let files = held.read().map_err(|error| Failure::invalid("files", error.what()))?;
-        team.hold(&caller, project, &files, held.keep)?;
+        team.drives().hold(&caller, project, &files, held.keep)?;
         Ok::<_, Failure>(answer::empty(StatusCode::NO_CONTENT))
     };
     service.lane.change(hold).await
@@ -51,7 +51,8 @@ pub(crate) async fn ways(
     let node = wanted.node;
     let ids = wanted.ids.clone();
     let find = move || {
-        let mut ways = own.team.direct_ways(&caller, own.number, node, &ids)?;
+        let wanted = ChunksOfFile { drive: &own.drive, file: node, ids: &ids };
+        let mut ways = own.team.holders().direct_ways(&caller, own.number, wanted)?;
         ways.retain(|way| !unreachable.contains(&way.fingerprint));
         if !ways.is_empty() {
             let _hold = own.drive.hold();

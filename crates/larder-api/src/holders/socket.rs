@@ -42,7 +42,7 @@ pub(crate) async fn open(
 ) -> Result<Response<Body>, Failure> {
     let upgrade = Upgrade::asked(head)?.ok_or_else(needs_socket)?;
     let slot = take_slot(&service, &caller)?;
-    let (holder, calls) = service.team.connect_holder(&caller, service.number)?;
+    let (holder, calls) = service.team.holders().connect(&caller, service.number)?;
     let session = Session { service, holder, calls, _slot: slot };
     Ok(upgrade.open(|connection| session.run(connection)))
 }
@@ -137,5 +137,5 @@ fn update_transfers(service: &Service, device: &str) {
     let project = service.number;
     let device = device.to_owned();
     // After an error, they are updated when they are next read.
-    service.lane.spawn_detached(move || drop(team.note_holder(project, &device)));
+    service.lane.spawn_detached(move || drop(team.transfers().note_holder(project, &device)));
 }

@@ -163,7 +163,7 @@ impl AllProjects {
     async fn renew(&mut self, socket: &mut EventSocket) -> Result<(), End> {
         let team = self.api.0.team.clone();
         let caller = self.caller.clone();
-        let updated = match self.lane.call(move || team.confirm(&caller)).await {
+        let updated = match self.lane.call(move || team.callers().confirm(&caller)).await {
             Ok(true) => self.update().await,
             Ok(false) => return Err(End::Close(CloseCode::Away)),
             Err(error) => Err(error),

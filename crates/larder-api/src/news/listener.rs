@@ -232,7 +232,8 @@ impl Listener {
         let caller = self.caller.clone();
         let project = self.service.number;
         let look = move || -> Result<bool> {
-            Ok(team.confirm(&caller)? && team.still_permits(&caller, project, ProjectAction::Read))
+            Ok(team.callers().confirm(&caller)?
+                && team.access().still_permits(&caller, project, ProjectAction::Read))
         };
         self.service.lane.call(look).await
     }

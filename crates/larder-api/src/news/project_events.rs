@@ -184,13 +184,13 @@ impl ChangeDescriber<'_> {
                     self.present(*node, EventType::FileUpdated)?
                 }
                 CatalogChange::Record { table: RecordTable::Uploads, key } => {
-                    match self.team.uploaded_file(key)? {
+                    match self.team.uploads().uploaded_file(key)? {
                         Some(node) => self.present(node, EventType::UploadCompleted)?,
                         None => None,
                     }
                 }
                 CatalogChange::Record { .. } => {
-                    self.team.changed_member(change)?.map(|member| self.of_member(member))
+                    self.team.members().changed(change)?.map(|member| self.of_member(member))
                 }
                 CatalogChange::Lock(_) => None,
             };

@@ -131,7 +131,7 @@ impl TransferFeed {
         let project = service.number;
         // Only owners, and devices that send files, see transfers of others.
         let is_for_user = *role != Role::Owner && !is_own;
-        let news = team.follow_transfers(project, is_for_user.then_some(caller.user.as_str()));
+        let news = team.transfers().follow(project, is_for_user.then_some(caller.user.as_str()));
         Self { news, team: team.clone(), project, caller: caller.clone(), role: *role, is_own }
     }
 
@@ -167,7 +167,7 @@ impl TransferFeed {
 
     /// Returns the present role of the caller, who may have lost the ownership since the stream began.
     fn role(&self) -> Role {
-        match self.team.role_in(self.project, &self.caller.user) {
+        match self.team.access().role_in(self.project, &self.caller.user) {
             Ok(Some(Role::Owner)) => self.role,
             _ => Role::Viewer,
         }

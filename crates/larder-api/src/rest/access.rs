@@ -22,7 +22,7 @@ pub(super) enum Access {
     Invited,
     /// Every user who has logged in with the password, also in a session.
     Own,
-    /// Every user who is there: see [`Team::check_presence`](larder_team::Team::check_presence).
+    /// Every user who is there: see [`Callers::check_presence`](larder_team::Callers::check_presence).
     Present,
     /// Every user, with the password in the request itself.
     Password,
@@ -95,7 +95,7 @@ impl Access {
     }
 
     /// Returns true if the user has to be there: see
-    /// [`Team::check_presence`](larder_team::Team::check_presence).
+    /// [`Callers::check_presence`](larder_team::Callers::check_presence).
     pub(super) fn needs_presence(self) -> bool {
         matches!(self, Access::Present | Access::PresentAdmin | Access::PresentIn(_))
     }

@@ -58,7 +58,7 @@ pub(super) fn create_and<T>(
         };
         let reply = reply(&prepared.value);
         if let Some(request) = &call.request {
-            call.team.remember_answer(&mut prepared.changes, request, &reply.to_bytes())?;
+            call.team.repeats().remember_answer(&mut prepared.changes, request, &reply.to_bytes())?;
         }
         created(&prepared.commit()?);
         Ok(Attempt::Answered(reply))
@@ -87,8 +87,8 @@ pub(super) fn first_reply(call: &ApiCall) -> Result<Option<Reply>, Failure> {
 /// Source: draft-ietf-httpapi-idempotency-key-header § 2.6, 2.7.
 pub(super) fn once(call: &ApiCall, change: impl FnOnce(Option<StepIds>) -> Outcome) -> Outcome {
     let Some(request) = &call.request else { return change(None) };
-    let _lock = call.team.lock_request(request).ok_or_else(still_running)?;
-    let ids = match call.team.begin_steps(request)? {
+    let _lock = call.team.repeats().lock_request(request).ok_or_else(still_running)?;
+    let ids = match call.team.repeats().begin_steps(request)? {
         MultiStepRequest::Open(ids) => ids,
         MultiStepRequest::Ended(FirstAnswer::Same(answer)) => return Ok(Reply::from_bytes(&answer)?),
         MultiStepRequest::Ended(_) => return Err(key_is_taken()),
@@ -97,7 +97,7 @@ pub(super) fn once(call: &ApiCall, change: impl FnOnce(Option<StepIds>) -> Outco
     let answer = reply.to_bytes();
     // A repeated request finds the commits behind a longer one.
     if answer.len() <= ANSWER_BYTES
-        && let Err(error) = call.team.end_steps(request, &answer)
+        && let Err(error) = call.team.repeats().end_steps(request, &answer)
     {
         // The changes are made, so this must not look like a failure.
         tracing::debug!(%error, "answer not remembered");
@@ -132,7 +132,7 @@ fn still_running() -> Failure {
 /// Returns the result of the first request with the same key, if there was one.
 fn find_attempt(call: &ApiCall) -> Result<Option<Attempt>> {
     let Some(request) = &call.request else { return Ok(None) };
-    Ok(match call.team.first_answer(request)? {
+    Ok(match call.team.repeats().first_answer(request)? {
         FirstAnswer::New => None,
         FirstAnswer::Same(answer) => Some(Attempt::Answered(Reply::from_bytes(&answer)?)),
         FirstAnswer::OfAnotherBody => Some(Attempt::KeyIsTaken),

@@ -265,7 +265,7 @@ impl Endpoint {
             return Ok(());
         }
         if self.access == Access::Invited {
-            call.team.check_invite(call.param("token"))?;
+            call.team.invites().check(call.param("token"))?;
             if call.caller.is_none() {
                 return Ok(());
             }
@@ -293,13 +293,13 @@ impl Endpoint {
                 None
             }
             Access::Project(action) | Access::PresentIn(action) => {
-                call.team.check(caller, call.param("project"), action)?;
+                call.team.access().check(caller, call.param("project"), action)?;
                 None
             }
             Access::SelfOr(action) => {
                 let is_self = call.named("user")? == caller.user;
                 let action = if is_self { ProjectAction::Describe } else { action };
-                call.team.check(caller, call.param("project"), action)?;
+                call.team.access().check(caller, call.param("project"), action)?;
                 if is_self {
                     caller.must_have_password()?;
                 }
@@ -307,7 +307,7 @@ impl Endpoint {
             }
             Access::AdminOr(action) => match call.query()?.filled("project")? {
                 Some(project) => {
-                    call.team.check(caller, &project, action)?;
+                    call.team.access().check(caller, &project, action)?;
                     None
                 }
                 None => (!is_admin).then_some(NEEDS_ADMIN),
@@ -319,7 +319,7 @@ impl Endpoint {
             }
         };
         if self.access.needs_presence() {
-            call.team.check_presence(caller)?;
+            call.team.callers().check_presence(caller)?;
         }
         match refusal {
             Some(what) => Err(Error::denied(what).into()),

@@ -196,7 +196,7 @@ pub(crate) fn remove(call: &ApiCall) -> Outcome {
 
 /// Returns true if the caller may still change the project. Other requests end with their connection.
 fn may_go_on(call: &ApiCall, lane: &Lane) -> bool {
-    let may_write = |by| call.team.check(by, call.param("project"), ProjectAction::Write).is_ok();
+    let may_write = |by| call.team.access().check(by, call.param("project"), ProjectAction::Write).is_ok();
     lane.check_account().is_ok() && call.caller.as_ref().is_some_and(may_write)
 }
 

@@ -94,7 +94,7 @@ pub(crate) fn describe(call: &ApiCall) -> Outcome {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         provider,
         public_url: Some(team.link("")).filter(|url| !url.is_empty()),
-        first_run: team.has_first_password()?,
+        first_run: team.accounts().has_first_password()?,
         user: call.by().ok().map(|caller| caller.user.clone()),
     }))
 }
@@ -104,7 +104,7 @@ pub(crate) fn status(call: &ApiCall) -> Outcome {
     let source = call.api.as_ref().and_then(|api| api.0.settings.health.as_ref());
     let source = source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;
     let report = source.0()?;
-    let own = call.team.visible_projects(call.by()?)?;
+    let own = call.team.access().visible_projects(call.by()?)?;
     Ok(Reply::ok(&ServerStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         started_at: time::rfc3339(report.started),

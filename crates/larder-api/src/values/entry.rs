@@ -184,7 +184,7 @@ impl<'a> FileDescriber<'a> {
     fn described(&self, path: &DrivePath, node: &Node, lock: Option<&Lock>) -> Result<FileEntry> {
         let name = path.names().last().map(Name::to_text).unwrap_or_default().into_owned();
         let mime_type = node.is_file().then(|| media_type(&name).to_owned());
-        let holders = self.team.holders_of(self.project, self.drive, node)?;
+        let holders = self.team.holders().of_file(self.project, self.drive, node)?;
         let residency = match node.head().filter(|_| !holders.is_empty()) {
             Some(head) => self.states.of(self.drive, head)?,
             None => LocalState::Available,

@@ -45,7 +45,7 @@ impl DevicePins {
             return Ok(pins);
         }
         let mut text_bytes = 0;
-        for device in team.devices(Some(&caller.user), None, TOKENS_MAX)?.items {
+        for device in team.tokens().devices(Some(&caller.user), None, TOKENS_MAX)?.items {
             let record = drive.catalog().record(RawTable::Rules, device.id.as_bytes())?;
             let text = RulesRecord::decode(record.as_deref())?.text;
             text_bytes += text.len();

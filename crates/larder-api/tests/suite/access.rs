@@ -104,7 +104,8 @@ impl Photos {
     /// Adds the file, and a device of `owner`.
     fn new(world: &World, project: &str, owner: &Caller) -> Self {
         let (device, owner) = add_device(world, owner);
-        let entered = world.team.enter(&owner, project, ProjectAction::Write).expect("the owner may write");
+        let entered =
+            world.team.access().enter(&owner, project, ProjectAction::Write).expect("the owner may write");
         let mut upload = entered.drive.upload();
         upload.write(CONTENT).expect("the file is stored");
         let target = WriteTarget {
@@ -148,9 +149,17 @@ impl Photos {
 
 /// Adds a device of a user who has sent the password. Returns its id, and the caller that it is.
 fn add_device(world: &World, user: &Caller) -> (String, Caller) {
-    let made = world.team.make_token(user, NewToken::device("laptop")).and_then(|made| made.commit());
+    let made = world.team.tokens().make(user, NewToken::device("laptop")).and_then(|made| made.commit());
     let (token, secret) = made.expect("the device is added");
-    (token.id, world.team.token_caller(&secret).expect("the record is readable").expect("the token is known"))
+    (
+        token.id,
+        world
+            .team
+            .callers()
+            .token_caller(&secret)
+            .expect("the record is readable")
+            .expect("the token is known"),
+    )
 }
 
 /// Sends a request as `caller`, and returns the response before its body is read: news have no end.

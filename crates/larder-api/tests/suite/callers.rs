@@ -35,12 +35,18 @@ impl People {
         for (user, role) in [("vic", Role::Viewer), ("ed", Role::Editor)] {
             let member = NewMember { user: user.to_owned(), role };
             let by = Caller::operator(&owner.user);
-            let set = world.team.set_member(&by, &project, member).and_then(|set| set.commit());
+            let set = world.team.members().set(&by, &project, member).and_then(|set| set.commit());
             set.expect("the member is added");
         }
         let tokens = token_callers(world, &owner);
-        let log_in =
-            |user| world.team.verify(user, "secret").expect("it is readable").expect("the password is right");
+        let log_in = |user| {
+            world
+                .team
+                .accounts()
+                .verify(user, "secret")
+                .expect("it is readable")
+                .expect("the password is right")
+        };
         let [viewer, editor, admin] = ["vic", "ed", "ann"].map(log_in);
         Self { project, viewer, editor, owner, admin, other, tokens }
     }
@@ -55,14 +61,19 @@ fn add_user(world: &World, name: &str) -> Caller {
         email: None,
         quota_bytes: None,
     };
-    let added = world.team.add_user(&Caller::operator(""), new);
+    let added = world.team.accounts().add(&Caller::operator(""), new);
     added.and_then(|added| added.commit()).expect("the user is added");
-    world.team.verify(name, "long enough").expect("the record is readable").expect("the password is right")
+    world
+        .team
+        .accounts()
+        .verify(name, "long enough")
+        .expect("the record is readable")
+        .expect("the password is right")
 }
 
 fn add_project(world: &World, owner: &Caller, label: &str) -> String {
     let new = NewProject { name: name(label), quota_bytes: None, history_days: None };
-    let added = world.team.add_project(owner, new).and_then(|added| added.commit());
+    let added = world.team.projects().add(owner, new).and_then(|added| added.commit());
     added.expect("the project is added").id
 }
 
@@ -72,12 +83,12 @@ fn token_callers(world: &World, owner: &Caller) -> [Result<Caller, AuthError>; 4
     let tokens = [(Scopes::Read, None), (Scopes::Write, None), (Scopes::Admin, soon), (Scopes::Admin, None)];
     let made = tokens.map(|(scopes, expires)| {
         let new = NewToken { kind: TokenKind::App, scopes, expires, ..NewToken::device("program") };
-        let made = world.team.make_token(owner, new).and_then(|made| made.commit());
+        let made = world.team.tokens().make(owner, new).and_then(|made| made.commit());
         made.expect("the token is made")
     });
     world.clock.advance(SECOND);
-    world.team.remove_token(owner, &made[3].0.id).expect("the token is removed");
+    world.team.tokens().remove(owner, &made[3].0.id).expect("the token is removed");
     made.map(|(_, secret)| {
-        world.team.token_caller(&secret).expect("the record is readable").ok_or(AuthError::Unknown)
+        world.team.callers().token_caller(&secret).expect("the record is readable").ok_or(AuthError::Unknown)
     })
 }

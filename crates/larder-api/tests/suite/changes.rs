@@ -340,7 +340,7 @@ fn streams_are_counted_and_end_with_their_device() {
     let ended = world.send("PATCH", "/api/users/ann", &headers, br#"{"end_tokens":true}"#);
     assert_eq!(ended.status, 200, "{}", ended.text());
     while world.next(&mut first).is_some() {}
-    assert_eq!(world.team.devices(None, None, 10).expect("the devices are readable").items.len(), 1);
+    assert_eq!(world.team.tokens().devices(None, None, 10).expect("the devices are readable").items.len(), 1);
 }
 
 #[test]
@@ -350,7 +350,7 @@ fn a_stream_ends_when_its_user_leaves_the_project() {
     let vic = world.device("vic");
     let path = format!("/api/v1/projects/home/news?after={}", world.cursor(&vic));
     let mut news = world.open("GET", &path, &[("Authorization", &vic)], b"").into_body();
-    let removed = world.team.remove_member(&Caller::operator(""), "home", "vic");
+    let removed = world.team.members().remove(&Caller::operator(""), "home", "vic");
     removed.expect("the member is removed");
     assert_eq!(world.next(&mut news), None);
 }

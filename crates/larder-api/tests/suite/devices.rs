@@ -160,7 +160,7 @@ fn a_page_of_devices_reads_no_others() {
     let users = ["ann", "ed", "vic", "ed", "vic"];
     users.iter().for_each(|user| drop(world.device(user)));
     let app = NewToken { kind: TokenKind::App, ..NewToken::device("app") };
-    let made = world.team.make_token(&Caller::operator("ed"), app).and_then(|made| made.commit());
+    let made = world.team.tokens().make(&Caller::operator("ed"), app).and_then(|made| made.commit());
     made.expect("the token is made");
     let ids = |devices: &[Value]| -> BTreeSet<String> {
         devices.iter().map(|device| device["id"].to_string()).collect()
@@ -198,14 +198,14 @@ fn a_token_that_may_only_read_changes_nothing() {
     let world = World::new();
     world.device("ann");
     let new = NewToken { kind: TokenKind::App, scopes: Scopes::Read, ..NewToken::device("reader") };
-    let made = world.team.make_token(&Caller::operator("ann"), new).and_then(|made| made.commit());
+    let made = world.team.tokens().make(&Caller::operator("ann"), new).and_then(|made| made.commit());
     let (reader, secret) = made.expect("the token is made");
     let bearer = format!("Bearer {secret}");
     assert_eq!(world.get(&bearer, "").json()["role"], "viewer");
     assert_eq!(list(&world, &bearer).len(), 1, "devices only");
     remove(&world, &bearer, &reader.id).is_problem(403, "denied");
     world.post(&bearer, "/ranges", "application/json", b"{}").is_problem(403, "denied");
-    assert_eq!(world.team.count_tokens("ann").expect("the record is readable"), 2);
+    assert_eq!(world.team.tokens().count("ann").expect("the record is readable"), 2);
 }
 
 #[test]
@@ -288,11 +288,12 @@ fn a_removed_device_is_refused_despite_a_damaged_record() {
     let news = format!("/api/v1/projects/home/news?after={}", world.cursor(&bearer));
     let mut news = world.open("GET", &news, &[("Authorization", &bearer)], b"").into_body();
     damage(&world, 0);
-    assert!(world.team.devices(None, None, 10).is_err(), "a damaged record");
+    assert!(world.team.tokens().devices(None, None, 10).is_err(), "a damaged record");
 
     // A request that was authenticated before the removal.
     let secret = bearer.strip_prefix("Bearer ").expect("the header has a token");
-    let caller = world.team.token_caller(secret).expect("the index answers").expect("the token is known");
+    let caller =
+        world.team.callers().token_caller(secret).expect("the index answers").expect("the token is known");
     let change = || {
         let request = http::Request::post("/api/v1/projects/home/ranges")
             .header("Content-Type", "application/json")
@@ -303,7 +304,7 @@ fn a_removed_device_is_refused_despite_a_damaged_record() {
     assert_eq!(change().status, 200);
     assert_eq!(world.next(&mut news).expect("the server sends a heartbeat"), ":\n\n");
     let id = &caller.token().expect("the caller is a device").id;
-    world.team.remove_token(&caller, id).expect("the device is removed");
+    world.team.tokens().remove(&caller, id).expect("the device is removed");
     change().is_problem(403, "denied");
     while world.next(&mut news).is_some() {}
 }

@@ -64,7 +64,8 @@ fn create(world: &World, text: &str, id: NodeId, head: Head) -> Node {
 fn registered(world: &World) -> (String, Caller) {
     let device = world.device("ann");
     let secret = device.strip_prefix("Bearer ").expect("the header has a token");
-    let caller = world.team.token_caller(secret).expect("the index answers").expect("the token is known");
+    let caller =
+        world.team.callers().token_caller(secret).expect("the index answers").expect("the token is known");
     (device, caller)
 }
 
@@ -99,7 +100,7 @@ impl Owner {
         answer: impl Fn(&[u8], usize) -> Vec<u8> + Send + 'static,
     ) -> Arc<AtomicUsize> {
         let (connection, mut calls) =
-            world.team.connect_holder(&self.caller, HOME).expect("the device connects");
+            world.team.holders().connect(&self.caller, HOME).expect("the device connects");
         let asked = Arc::new(AtomicUsize::new(0));
         let count = asked.clone();
         let body = self.body.clone();
@@ -183,7 +184,7 @@ fn a_damaged_transfer_takes_no_file_from_readers() {
         head: None,
         news: None,
     }))]);
-    assert!(world.team.note_holder(HOME, "").is_err(), "the open transfers cannot be read");
+    assert!(world.team.transfers().note_holder(HOME, "").is_err(), "the open transfers cannot be read");
     assert_eq!(frames(&owner.read(&world).body), [Some(owner.body.clone())]);
 }
 
@@ -240,7 +241,8 @@ fn a_published_file_has_the_hash_that_its_device_reports() {
 fn readers_learn_when_a_device_sends_again() {
     let world = World::new();
     let owner = Owner::new(&world, KeepHeld::Never);
-    let (connection, _calls) = world.team.connect_holder(&owner.caller, HOME).expect("the device connects");
+    let (connection, _calls) =
+        world.team.holders().connect(&owner.caller, HOME).expect("the device connects");
     // Returns the time to wait, in seconds, if the pause ends `left_s` seconds from now.
     let wait_s = |left_s: Option<i64>| {
         let until = left_s.map(|left_s| Timestamp::new(world.clock.now().secs() + left_s, 0));
@@ -282,21 +284,21 @@ fn a_requested_file_waits_for_the_device_that_has_it() {
         [seen["status"].clone(), seen["source_device"].clone()]
     };
     assert_eq!(report(), [json!("pending"), Value::Null]);
-    let mut news = world.team.follow_transfers(HOME, None);
+    let mut news = world.team.transfers().follow(HOME, None);
     let device = owner.caller.token().expect("the caller is a device").id.as_str();
     let mut followed = || {
-        world.team.note_holder(HOME, device).expect("the catalog answers");
+        world.team.transfers().note_holder(HOME, device).expect("the catalog answers");
         let reported = news.try_recv().expect("followers learn of it");
         let file = &reported.status.transfer.file;
         (file.state(), file.source().cloned())
     };
-    let connection = world.team.connect_holder(&owner.caller, HOME).expect("the device connects");
+    let connection = world.team.holders().connect(&owner.caller, HOME).expect("the device connects");
     let source = TransferSource::Device(device.to_owned());
     assert_eq!(followed(), (TransferState::Pending, Some(source)));
     drop(connection);
     assert_eq!(followed(), (TransferState::Pending, None));
     // A crash of the server leaves no record of a lost device.
-    let connection = world.team.connect_holder(&owner.caller, HOME).expect("the device connects");
+    let connection = world.team.holders().connect(&owner.caller, HOME).expect("the device connects");
     assert_eq!(report(), [json!("in_progress"), json!(device)]);
     drop(connection);
     let pending = "/api/projects/home/transfers?status=pending";
@@ -322,7 +324,7 @@ fn readers_in_the_network_of_a_holder_learn_where_it_is() {
     let world = World::new();
     let owner = Owner::new(&world, KeepHeld::Never);
     let caller = at(&owner.caller, "192.168.1.5");
-    let (connection, _calls) = world.team.connect_holder(&caller, HOME).expect("the device connects");
+    let (connection, _calls) = world.team.holders().connect(&caller, HOME).expect("the device connects");
     let address = "192.168.1.5:4040".parse().expect("the address is valid");
     let listener = WireListener { address, fingerprint: "ab".repeat(32), key: "secret".to_owned() };
     let set_paused = |paused| {
@@ -360,7 +362,10 @@ fn only_devices_of_editors_hold_contents() {
     let world = World::new();
     let head = head_of(&random(1000));
     assert_eq!(hold(&world, &world.device("vic"), NodeId(7), &head, KeepHeld::Cache).status, 403);
-    assert!(world.team.connect_holder(&Caller::operator("ann"), HOME).is_err(), "a password is not enough");
+    assert!(
+        world.team.holders().connect(&Caller::operator("ann"), HOME).is_err(),
+        "a password is not enough"
+    );
 }
 
 #[test]

@@ -33,8 +33,11 @@ fn a_device_follows_only_its_project() {
     let work = project["cursor"].as_str().expect("there is a cursor");
     let home = world.cursor(&device);
 
-    let entered =
-        world.team.enter(&Caller::operator("ann"), &id, ProjectAction::Read).expect("ann is a member");
+    let entered = world
+        .team
+        .access()
+        .enter(&Caller::operator("ann"), &id, ProjectAction::Read)
+        .expect("ann is a member");
     entered.drive.make_folder(&actor(), NodeId::ROOT, name("plans"), 0o755).expect("the folder is created");
     let changed = |path: &str| -> Vec<Value> {
         let changes = get(path).json()["changes"].as_array().expect("there is a list").clone();
@@ -124,14 +127,15 @@ fn a_token_for_one_project_sees_and_changes_nothing_elsewhere() {
     add_work(&world);
     world.device("ann");
     let ann = Caller::operator("ann");
-    let only = world.team.listed(&ann, "work").expect("she sees the project").project.record.number;
+    let only =
+        world.team.projects().listed(&ann, "work").expect("she sees the project").project.record.number;
     let new = NewToken { kind: TokenKind::App, only: Some(only), ..NewToken::device("scanner") };
     let (_, token) =
-        world.team.make_token(&ann, new).and_then(|made| made.commit()).expect("the token is made");
+        world.team.tokens().make(&ann, new).and_then(|made| made.commit()).expect("the token is made");
     let token = format!("Bearer {token}");
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
     assert_eq!(world.send("PATCH", "/api/users/ann", &headers, br#"{"quota":5000}"#).status, 200);
-    let devices = world.team.devices(Some("ann"), None, 10).expect("the devices are readable").items;
+    let devices = world.team.tokens().devices(Some("ann"), None, 10).expect("the devices are readable").items;
     let [other] = &devices[..] else { panic!("expected one device: {devices:?}") };
     let send = |method: &str, path: &str, body: &str| {
         let headers = [("Authorization", token.as_str()), ("Content-Type", "application/json")];
@@ -149,7 +153,7 @@ fn a_token_for_one_project_sees_and_changes_nothing_elsewhere() {
         // They name other projects, and where else their user has logged in.
         world.send("GET", path, &[("Authorization", &token)], b"").is_problem(403, "denied");
     }
-    assert_eq!(world.team.count_tokens("ann").expect("the record is readable"), 2);
+    assert_eq!(world.team.tokens().count("ann").expect("the record is readable"), 2);
 }
 
 #[test]

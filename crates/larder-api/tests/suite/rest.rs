@@ -41,7 +41,12 @@ const KEY: (&str, &str) = ("Idempotency-Key", "8b1c8c4e-0b0f-4f3a-9c59-d1f3b7c9a
 
 /// Logs in with the password.
 fn caller(world: &World, user: &str) -> Caller {
-    world.team.verify(user, SECRET).expect("the record is readable").expect("the password is right")
+    world
+        .team
+        .accounts()
+        .verify(user, SECRET)
+        .expect("the record is readable")
+        .expect("the password is right")
 }
 
 /// Sends a request as `caller`, with a body if it is not `null`.
@@ -116,8 +121,11 @@ fn a_repeated_creation_gets_the_first_answer() {
     let again = create(KEY, &new);
     assert_eq!((first.status, again.status, &first.body), (201, 201, &again.body));
     let token = first.json()["token"].as_str().expect("there is a token").to_owned();
-    assert!(world.team.token_caller(&token).expect("the record is readable").is_some(), "the token works");
-    assert_eq!(world.team.count_tokens("ann").expect("the record is readable"), 1);
+    assert!(
+        world.team.callers().token_caller(&token).expect("the record is readable").is_some(),
+        "the token works"
+    );
+    assert_eq!(world.team.tokens().count("ann").expect("the record is readable"), 1);
 
     create(KEY, &json!({ "name": "other", "scopes": "read" })).is_problem(422, "invalid");
     assert_eq!(create(("Idempotency-Key", "another"), &new).status, 201);

@@ -25,7 +25,7 @@ fn write(world: &World, authorization: &str, id: &str, version: u64, text: &str)
 
 /// Returns the id of the newest device.
 fn newest(world: &World) -> String {
-    let devices = world.team.devices(None, None, 100).expect("the devices are readable").items;
+    let devices = world.team.tokens().devices(None, None, 100).expect("the devices are readable").items;
     devices.into_iter().max_by_key(|device| device.made).expect("there is a device").id
 }
 
@@ -89,7 +89,7 @@ fn rules_are_removed_with_their_device() {
     write(&world, &ann, "current", 0, "pin a");
     let id = newest(&world);
     assert_eq!(rules::of(&world.drive, &id).expect("the rules are readable").version, 1);
-    world.team.remove_token(&Caller::operator(""), &id).expect("the device is removed");
+    world.team.tokens().remove(&Caller::operator(""), &id).expect("the device is removed");
     assert!(
         world.drive.catalog().records_page(RawTable::Rules, None, 1).expect("the index answers").is_empty()
     );

@@ -214,7 +214,7 @@ impl Auth {
         let LogIn { user, password, code } = sent;
         let version = self.team.records().access_version();
         let name = user.clone();
-        let verified = self.hash(&taken, move |team| team.verify(&user, &password)).await;
+        let verified = self.hash(&taken, move |team| team.accounts().verify(&user, &password)).await;
         if verified == Err(Refusal::Unknown) {
             remember(&self.wrong, guess, version);
         }
@@ -274,7 +274,7 @@ impl Auth {
         let attempts = self.attempts.clone();
         tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            match team.log_in_addresses(&name) {
+            match team.audit().log_in_addresses(&name) {
                 Ok(addresses) => attempts.lock().recall(&name, addresses),
                 Err(error) => {
                     attempts.lock().recall_failed(&name);
@@ -301,20 +301,21 @@ impl Auth {
         code: Option<String>,
         taken: &mut Attempt,
     ) -> Result<Caller, Refusal> {
-        if !self.team.needs_code(&caller).map_err(failed)? {
+        if !self.team.logins().needs_code(&caller).map_err(failed)? {
             return Ok(caller);
         }
         let code = code.ok_or(Refusal::NeedsCode)?;
         self.attempts.lock().take_code(taken, tick()).map_err(too_many)?;
         let team = self.team.clone();
-        let checked = tokio::task::spawn_blocking(move || team.with_code(&caller, &code)).await;
+        let checked = tokio::task::spawn_blocking(move || team.logins().with_code(&caller, &code)).await;
         found(checked.map_err(|_| Refusal::Busy)?)
     }
 
     /// Returns true if the password alone authenticates `caller`. That is not so for one who has sent a code,
     /// also if the user has just removed the second factor: with another one, the password alone would count.
     fn needs_no_code(&self, caller: &Caller) -> bool {
-        matches!(self.team.needs_code(caller), Ok(false)) && matches!(self.team.confirm(caller), Ok(true))
+        matches!(self.team.logins().needs_code(caller), Ok(false))
+            && matches!(self.team.callers().confirm(caller), Ok(true))
     }
 
     /// Returns the user that the Authorization header authenticates, if its password was verified before and
@@ -322,7 +323,7 @@ impl Auth {
     pub(crate) fn remembered(&self, headers: &HeaderMap) -> Option<Caller> {
         let fingerprint = self.fingerprint(headers)?;
         let caller = self.known.lock().get(&fingerprint).cloned()?;
-        self.team.confirm(&caller).ok()?.then_some(caller)
+        self.team.callers().confirm(&caller).ok()?.then_some(caller)
     }
 
     /// Returns a keyed hash of the user name and the password. It does not depend on how the header is

@@ -30,7 +30,7 @@ pub(crate) fn token_of_device(headers: &HeaderMap) -> Option<(String, bool)> {
 /// # Errors
 /// `Unknown` for an unknown token or user; `Busy` if the lookup fails.
 pub(crate) fn caller(team: &Team, token: &str) -> Result<Caller, Refusal> {
-    match team.token_caller(token) {
+    match team.callers().token_caller(token) {
         Ok(caller) => caller.ok_or(Refusal::Unknown),
         Err(error) => {
             tracing::error!(%error, "token check failed");

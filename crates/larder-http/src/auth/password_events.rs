@@ -87,7 +87,7 @@ impl PasswordEvents {
         if self.take(&events(false, name, client.address)) {
             let name = name.to_owned();
             let client = client.clone();
-            self.record(move |team| team.note_failed_login(&name, &client, reason));
+            self.record(move |team| team.accounts().note_failed_login(&name, &client, reason));
         }
     }
 
@@ -97,7 +97,7 @@ impl PasswordEvents {
         if self.take(&events(false, &link.id, client.address)) {
             let link = link.clone();
             let client = client.clone();
-            self.record(move |team| team.note_refused_share(&link, &client));
+            self.record(move |team| team.accounts().note_refused_share(&link, &client));
         }
     }
 
@@ -114,7 +114,7 @@ impl PasswordEvents {
         let (Proof::Password(_), Some(address)) = (&caller.proof, caller.address()) else { return };
         if self.take(&events(true, &caller.user, address)) {
             let caller = caller.clone();
-            self.record(move |team| team.note_password_use(&caller));
+            self.record(move |team| team.accounts().note_password_use(&caller));
         }
     }
 

@@ -19,7 +19,7 @@ pub(crate) fn caller<B>(
         return None;
     }
     let secret = cookie::secret(headers, guard.is_secure(client, headers))?;
-    let found = team.session_caller(secret).map_err(|error| {
+    let found = team.logins().session_caller(secret).map_err(|error| {
         tracing::error!(%error, "session check failed");
         Refusal::Busy
     });
@@ -46,7 +46,7 @@ pub(crate) fn caller_of_form(
 ) -> Option<Caller> {
     let secret = cookie::secret(headers, is_secure)?;
     // An error of the catalog means that the user has to log in again.
-    let caller = team.session_caller(secret).ok()??;
+    let caller = team.logins().session_caller(secret).ok()??;
     let expected = caller.session().map(BrowserSession::csrf_token);
     (expected.as_deref() == Some(csrf_token)).then_some(caller)
 }

@@ -278,8 +278,8 @@ impl LimitTable {
 /// Errors of the catalog.
 pub fn exists(team: &Team, who: &LimitedAccount) -> Result<bool> {
     let found = match who {
-        LimitedAccount::User(name) => team.user(name).map(drop),
-        LimitedAccount::Device(id) => team.token(&Caller::operator(""), id).map(drop),
+        LimitedAccount::User(name) => team.records().user(name).map(drop),
+        LimitedAccount::Device(id) => team.tokens().find(&Caller::operator(""), id).map(drop),
         LimitedAccount::File(_) | LimitedAccount::Fetch(_) => Ok(()),
     };
     match found {

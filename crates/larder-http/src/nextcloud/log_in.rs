@@ -164,7 +164,7 @@ pub(crate) async fn show(
     let team = pages.auth.team();
     let caller = session::caller(team, &pages.guard, &request, client).and_then(Result::ok);
     // The others would be refused.
-    let caller = caller.filter(|caller| team.check_presence(caller).is_ok());
+    let caller = caller.filter(|caller| team.callers().check_presence(caller).is_ok());
     let ways = other_ways(team, request.uri(), caller.as_ref());
     form_page(StatusCode::OK, &asking, "", &ways)
 }
@@ -197,7 +197,7 @@ pub(crate) async fn grant(
     let caller = Caller { client: Some(described(client.address, &head.headers)), ..caller };
     // Clients do not show why they get nothing: their user may have too many of them.
     let new = asking.token();
-    let prepared = pages.api.run(&caller, move |team, by| team.make_token(by, new).map(drop)).await;
+    let prepared = pages.api.run(&caller, move |team, by| team.tokens().make(by, new).map(drop)).await;
     if let Err(error) = prepared
         && error.kind() == ErrorKind::Denied
     {
@@ -210,11 +210,11 @@ pub(crate) async fn grant(
 /// itself.
 ///
 /// # Errors
-/// Errors of [`larder_team::Team::make_token`].
+/// Errors of [`larder_team::Tokens::make`].
 pub(crate) async fn new_token(api: &Api, caller: &Caller, new: NewToken) -> Result<String> {
     let new = NewToken { name: name_of(&new.name), ..new };
     let make = move |team: &Team, by: &Caller| {
-        retry(|| team.make_token(by, new.clone())?.commit()).map(|(_, secret)| secret)
+        retry(|| team.tokens().make(by, new.clone())?.commit()).map(|(_, secret)| secret)
     };
     api.run(caller, make).await
 }

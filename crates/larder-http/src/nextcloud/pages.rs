@@ -182,10 +182,10 @@ fn is_own_page(name: &str, caller: &Caller) -> bool {
 /// Describes the caller, with the quota for the projects that the caller pays for.
 fn user(team: &Team, caller: &Caller) -> larder_core::Result<Value> {
     let name = &caller.user;
-    let Account { email, quota_bytes, .. } = team.user(name)?.record;
+    let Account { email, quota_bytes, .. } = team.records().user(name)?.record;
     let quota = match quota_bytes {
         // Credentials for one project say nothing about the others.
-        Some(total_bytes) if caller.only.is_none() => quota(team.used_by(name)?, total_bytes),
+        Some(total_bytes) if caller.only.is_none() => quota(team.drives().used_by(name)?, total_bytes),
         // -3 means that there is no quota, or that it is not shown.
         _ => json!({ "quota": -3 }),
     };
@@ -222,6 +222,6 @@ fn quota(used_bytes: u64, total_bytes: u64) -> Value {
 async fn log_out(api: &Api, caller: &Caller) -> larder_core::Result<Value> {
     let token = caller.token().map(|token| token.id.clone());
     let id = token.ok_or_else(|| Error::denied("this client has no app password"))?;
-    api.run(caller, move |team, by| team.remove_token(by, &id)).await?;
+    api.run(caller, move |team, by| team.tokens().remove(by, &id)).await?;
     Ok(json!([]))
 }

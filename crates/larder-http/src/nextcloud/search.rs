@@ -41,8 +41,8 @@ pub(crate) fn files(team: &Team, by: &Caller, fields: &Fields, server: &str) -> 
     let end = first + number("limit").unwrap_or(LIMIT_DEFAULT).clamp(1, LIMIT_MAX);
     let mut entries = Vec::new();
     let mut count = 0;
-    for project in team.visible_projects(by)?.iter() {
-        let project = team.enter(by, &project.id, ProjectAction::Read)?;
+    for project in team.access().visible_projects(by)?.iter() {
+        let project = team.access().enter(by, &project.id, ProjectAction::Read)?;
         let drive = rules::filtered(&project.drive, by)?;
         let mut after = None;
         while count < end {

@@ -41,7 +41,8 @@ impl ShareCall {
     /// Carries the call out, and returns the data of its answer.
     ///
     /// # Errors
-    /// `Invalid` for what Larder does not have; `NotFound`; errors of [`Team::make_share`] and its siblings.
+    /// `Invalid` for what Larder does not have; `NotFound`; errors of [`larder_team::ShareLinks::make`] and
+    /// its siblings.
     pub(crate) fn run(&self, team: &Team, by: &Caller) -> Result<Value> {
         match (self.method.as_str(), self.number.is_empty()) {
             ("GET", true) => self.list(team, by),
@@ -49,12 +50,12 @@ impl ShareCall {
             ("GET", false) => Ok(json!([self.shown(&self.link(team, by)?)])),
             ("PUT", false) => {
                 let ListedShare { link, project, .. } = self.link(team, by)?.share;
-                team.change_share(by, &project, &link.id, &self.change()?)?;
+                team.shares().change(by, &project, &link.id, &self.change()?)?;
                 Ok(self.shown(&self.link(team, by)?))
             }
             ("DELETE", false) => {
                 let ListedShare { link, project, .. } = self.link(team, by)?.share;
-                team.remove_share(by, &project, &link.id).map(|()| json!([]))
+                team.shares().remove(by, &project, &link.id).map(|()| json!([]))
             }
             _ => Err(Error::not_found("there is no such call")),
         }
@@ -91,8 +92,8 @@ impl ShareCall {
             downloads: None,
             files: None,
         };
-        let (link, _) = retry(|| team.make_share(by, &project.to_string_lossy(), &new)?.commit())?;
-        Ok(self.shown(&PlacedLink { share: team.listed_share(by, link)?, place }))
+        let (link, _) = retry(|| team.shares().make(by, &project.to_string_lossy(), &new)?.commit())?;
+        Ok(self.shown(&PlacedLink { share: team.shares().listed(by, link)?, place }))
     }
 
     /// Returns the settings that the request names. An empty one is removed.
@@ -154,7 +155,7 @@ impl ShareCall {
 
 /// Returns the links of the caller, without those to what is deleted.
 fn own_links(team: &Team, by: &Caller) -> Result<Vec<PlacedLink>> {
-    let projects = team.visible_projects(by)?;
+    let projects = team.access().visible_projects(by)?;
     let placed = |share: ListedShare| {
         let project = projects.iter().find(|project| project.id == share.project)?;
         let names = [&project.name].into_iter().chain(share.path.as_ref()?.names());
@@ -164,7 +165,7 @@ fn own_links(team: &Team, by: &Caller) -> Result<Vec<PlacedLink>> {
     let mut links = Vec::new();
     let mut after = None;
     for _ in 0..PAGES_MAX {
-        let page = team.own_shares(by, after.as_ref(), LINKS_AT_ONCE)?;
+        let page = team.shares().list_own(by, after.as_ref(), LINKS_AT_ONCE)?;
         links.extend(page.items.into_iter().filter_map(placed));
         after = page.next;
         if after.is_none() {

@@ -86,10 +86,10 @@ impl Uploads<'_> {
         let size_bytes = total_length(headers)?.unwrap_or_default();
         let target = address::destination(headers);
         let project = target.and_then(|(path, files)| files.names(&path)?.into_iter().next());
-        let start = move |team: &Team, by: &Caller| match team.numbered(by, &name) {
+        let start = move |team: &Team, by: &Caller| match team.uploads().numbered(by, &name) {
             Ok(_) => Ok(StatusCode::METHOD_NOT_ALLOWED),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let started = team.start_numbered(by, project.as_deref(), &name, size_bytes);
+                let started = team.uploads().start_numbered(by, project.as_deref(), &name, size_bytes);
                 started.map(|_| StatusCode::CREATED)
             }
             Err(error) => Err(error),
@@ -115,8 +115,8 @@ impl Uploads<'_> {
             return Err(Error::invalid(what));
         }
         let pieces = move |team: &Team, by: &Caller| {
-            let status = team.numbered(by, &name)?;
-            team.numbered_pieces(by, &status.upload.id())
+            let status = team.uploads().numbered(by, &name)?;
+            team.uploads().numbered_pieces(by, &status.upload.id())
         };
         let pieces = self.api.run(&self.caller, pieces).await?;
         let path = format!("{}{}", self.base, uri.path());
@@ -132,8 +132,8 @@ impl Uploads<'_> {
 
     async fn cancel(&self, name: String) -> Result<Response> {
         let cancel = move |team: &Team, by: &Caller| {
-            let status = team.numbered(by, &name)?;
-            team.cancel_upload(by, &status.upload.id())
+            let status = team.uploads().numbered(by, &name)?;
+            team.uploads().cancel(by, &status.upload.id())
         };
         self.api.run(&self.caller, cancel).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
@@ -142,8 +142,8 @@ impl Uploads<'_> {
     async fn forget(&self, name: String, piece: &str) -> Result<Response> {
         let number = number_of(piece)?;
         let forget = move |team: &Team, by: &Caller| {
-            let status = team.numbered(by, &name)?;
-            team.forget_numbered(by, &status.upload.id(), number)
+            let status = team.uploads().numbered(by, &name)?;
+            team.uploads().forget_numbered(by, &status.upload.id(), number)
         };
         self.api.run(&self.caller, forget).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
@@ -168,10 +168,13 @@ impl Uploads<'_> {
         let by = self.caller.clone();
         let upload = id.clone();
         let content: JoinedContent =
-            Box::new(move |drive| team.join_numbered(&by, &upload, drive, size_bytes));
+            Box::new(move |drive| team.uploads().join_numbered(&by, &upload, drive, size_bytes));
         let response = service.publish(request.into_parts().0, user, account_check, content).await;
         if response.status().is_success() {
-            let ended = self.api.run(&self.caller, move |team, by| team.end_numbered(by, &id, &names)).await;
+            let ended = self
+                .api
+                .run(&self.caller, move |team, by| team.uploads().end_numbered(by, &id, &names))
+                .await;
             if let Err(error) = ended {
                 // The file is published, and its pieces end by themselves later.
                 tracing::debug!(%error, "end of an upload not reported, or its pieces not removed");
@@ -181,7 +184,7 @@ impl Uploads<'_> {
     }
 
     async fn find(&self, name: String) -> Result<UploadStatus> {
-        self.api.run(&self.caller, move |team, by| team.numbered(by, &name)).await
+        self.api.run(&self.caller, move |team, by| team.uploads().numbered(by, &name)).await
     }
 }
 

@@ -118,7 +118,7 @@ async fn finish(
     let identify = move |provider: &Provider, team: &Team| {
         let identity = provider.identity(code, begun)?;
         let identity = ConfirmedIdentity { client: Some(sender), ..identity };
-        let session = team.begin_session_with(&identity, links_by_email)?;
+        let session = team.logins().begin_session_with(&identity, links_by_email)?;
         Ok((identity, session))
     };
     match pages.call(identify).await {
@@ -166,10 +166,10 @@ async fn link(
     let same = identity.clone();
     let enter = move |_: &Provider, team: &Team| {
         match &owner {
-            Owner::Known(by) => team.link_identity(by, &same)?,
-            Owner::New(name) => team.sign_up_with(&same, name)?,
+            Owner::Known(by) => team.logins().link_identity(by, &same)?,
+            Owner::New(name) => team.logins().sign_up_with(&same, name)?,
         }
-        team.begin_session_with(&same, false)
+        team.logins().begin_session_with(&same, false)
     };
     match pages.call(enter).await {
         Ok(Some((_, session))) => {

@@ -61,7 +61,7 @@ impl Shares {
     /// # Errors
     /// `NotFound` for a link that opens nothing; errors of the catalog.
     pub(crate) fn link(&self, path: &str) -> Result<ShareLink> {
-        self.auth.team().share_link(secret_of(path))
+        self.auth.team().shares().with_secret(secret_of(path))
     }
 
     /// Answers a request of `client` about `link`. Its bytes are charged to the link.
@@ -109,7 +109,7 @@ impl Shares {
         let opened = {
             let team = self.auth.team().clone();
             let link = link.clone();
-            lane.call(move || team.open_share(&link)).await?
+            lane.call(move || team.shares().open(&link)).await?
         };
         if link.hash.is_some() {
             match self.passwords.is_known(&link, request.headers(), client.address).await {
@@ -123,13 +123,13 @@ impl Shares {
             }
         }
         let same = link.clone();
-        let account_check = AccountCheck::new(move || team.still_opens(&same));
+        let account_check = AccountCheck::new(move || team.shares().still_opens(&same));
         connection.access.depend_on(account_check.clone());
         if is_visit(&request) {
             let team = self.auth.team().clone();
             let link = link.clone();
             let note = move || {
-                team.note_visit(&link, client.address);
+                team.shares().note_visit(&link, client.address);
                 Ok::<_, Error>(())
             };
             lane.call(note).await?;
@@ -156,7 +156,8 @@ impl Shares {
             return Ok(drop_page::full());
         }
         let team = self.auth.team().clone();
-        let add = move |content, actor: &Actor, target| team.add_by_link(&link, content, actor, target);
+        let add =
+            move |content, actor: &Actor, target| team.shares().add_by_link(&link, content, actor, target);
         drop_page::answer(&self.service, request, shared, Arc::new(add)).await
     }
 
@@ -199,7 +200,8 @@ impl Shares {
         let link = link.clone();
         let lane = self.service.lane(&link.id);
         let count = move || async move {
-            lane.call(move || downloads.begin(&link.id, download, || team.count_download(&link))).await
+            lane.call(move || downloads.begin(&link.id, download, || team.shares().count_download(&link)))
+                .await
         };
         let size_bytes = downloads::size_of(response.headers());
         let downloads = self.downloads.clone();

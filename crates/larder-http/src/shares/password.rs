@@ -109,7 +109,7 @@ impl Passwords {
             return Ok(());
         }
         let same = link.clone();
-        let check = move |team: &Team| Ok(team.is_share_password(&same, &password)?.then_some(()));
+        let check = move |team: &Team| Ok(team.shares().is_password(&same, &password)?.then_some(()));
         let checked = self.auth.attempt(&format!("link {}", link.id), client, check).await;
         if matches!(checked, Err(Refusal::Unknown)) {
             self.auth.events().refused(link, &described(client, headers));

@@ -3,15 +3,17 @@
 
 mod visible_projects;
 
+pub(crate) use visible_projects::ID_LETTERS;
 pub use visible_projects::VisibleProject;
-pub(crate) use visible_projects::{ID_LETTERS, OwnProjects};
 
-use crate::Team;
-use crate::callers::Caller;
-use crate::records::{Scopes, ServerRole, unknown_project};
+use crate::cache::Cache;
+use crate::callers::{Caller, Callers};
+use crate::drives::Drives;
+use crate::records::{Records, Scopes, ServerRole, unknown_project};
 use larder_core::{Error, Name, ProjectNumber, Result, Role};
 use larder_drive::{Drive, SeenBy};
 use std::sync::Arc;
+use visible_projects::OwnProjects;
 
 /// The id of the first project in URLs, and its name.
 pub const HOME: &str = "home";
@@ -107,7 +109,25 @@ pub struct ProjectHandle {
     pub drive: Arc<Drive>,
 }
 
-impl Team {
+/// The projects that callers see, and what they may do there.
+pub struct Access {
+    records: Records,
+    callers: Arc<Callers>,
+    drives: Arc<Drives>,
+    /// The projects of users, by the name of the user.
+    own_projects: Cache<String, OwnProjects>,
+}
+
+impl Access {
+    pub(crate) fn new(records: &Records, callers: &Arc<Callers>, drives: &Arc<Drives>) -> Arc<Self> {
+        Arc::new(Self {
+            records: records.clone(),
+            callers: callers.clone(),
+            drives: drives.clone(),
+            own_projects: Cache::default(),
+        })
+    }
+
     /// Checks that the caller may make `user` a member without asking: as an admin, or as someone who is in
     /// another project with the user. Strangers could fill the lists and the devices of the user with
     /// projects. They send an invitation, as do others beyond 100 projects.
@@ -129,24 +149,24 @@ impl Team {
     }
 
     /// Opens a project for a caller who may do `action` there. `project` is its id, or the name under which
-    /// the caller sees it. This may take time: see [`Team::try_enter`].
+    /// the caller sees it. This may take time: see [`Access::try_enter`].
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project and for a deleted one; errors of the store.
     pub fn enter(&self, caller: &Caller, project: &str, action: ProjectAction) -> Result<ProjectHandle> {
         let found = self.locate(caller, project)?;
         permit(caller, found.number, found.role, action)?;
-        let drive = self.drive(found.number)?;
+        let drive = self.drives.open(found.number)?;
         Ok(entered(caller, found, drive))
     }
 
-    /// Does the same as [`Team::enter`], but never opens a drive, so it is cheap enough for each request.
+    /// Does the same as [`Access::enter`], but never opens a drive, so it is cheap enough for each request.
     /// Returns `None` if the drive is not open yet.
     ///
     /// It reads records only on a miss in the access cache.
     ///
     /// # Errors
-    /// `NotFound` and `Denied`, as for [`Team::enter`]; errors of the catalog.
+    /// `NotFound` and `Denied`, as for [`Access::enter`]; errors of the catalog.
     pub fn try_enter(
         &self,
         caller: &Caller,
@@ -155,7 +175,7 @@ impl Team {
     ) -> Result<Option<ProjectHandle>> {
         let found = self.locate(caller, project)?;
         permit(caller, found.number, found.role, action)?;
-        Ok(self.open_drive(found.number).map(|drive| entered(caller, found, drive)))
+        Ok(self.drives.if_open(found.number).map(|drive| entered(caller, found, drive)))
     }
 
     /// Checks the permission for `action` in an active or deleted project, without opening it.
@@ -171,7 +191,7 @@ impl Team {
     /// still valid, and still permit `action` in the project. The upload of a removed member is thus not
     /// published. If a record cannot be read, access counts as unchanged.
     pub fn still_permits(&self, caller: &Caller, project: ProjectNumber, action: ProjectAction) -> bool {
-        self.is_current(caller) && self.permits(caller, project, action).unwrap_or(true)
+        self.callers.is_current(caller) && self.permits(caller, project, action).unwrap_or(true)
     }
 
     /// Returns true if the caller may do `action` in a project that is in use.

@@ -4,7 +4,7 @@
 //! A new project may take the name of a deleted one. The deleted one then has a number behind its name, also
 //! after a restore, as long as the other one is there.
 
-use crate::Team;
+use super::Access;
 use crate::access::{HOME, ResolvedProject};
 use crate::callers::Caller;
 use crate::passwords::are_random_letters;
@@ -53,7 +53,7 @@ impl OwnProjects {
     }
 }
 
-impl Team {
+impl Access {
     /// Returns the projects that the caller's user is a member of, by name, as far as the credentials open
     /// them. Reads records only on a miss in the access cache.
     ///
@@ -169,7 +169,7 @@ impl Team {
 
     fn read_own_projects(&self, user: &str) -> Result<Option<OwnProjects>> {
         let mut own = Vec::new();
-        for Versioned { record: member, .. } in self.memberships(user)? {
+        for Versioned { record: member, .. } in self.records.memberships(user)? {
             let found: Option<Versioned<Project>> = self.records.find(&Project::key_of(member.project))?;
             own.extend(found.filter(|kept| !kept.record.is_purged).map(|kept| (member, kept.record)));
         }

@@ -1,17 +1,17 @@
 //! Lists users: for admins, and for owners who look for a member.
 
-use crate::Team;
+use super::Accounts;
 use crate::callers::Caller;
 use crate::records::{Account, AccountState, RecordPage};
 use larder_core::{Error, Result, Role};
 use larder_store::catalog::{RecordCursor, RecordRange};
 
-impl Team {
+impl Accounts {
     /// Returns a page of all users, by name.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn users(&self, after: Option<&RecordCursor>, limit: usize) -> Result<RecordPage<Account>> {
+    pub fn list(&self, after: Option<&RecordCursor>, limit: usize) -> Result<RecordPage<Account>> {
         let mut page: RecordPage<Account> = self.records.list(None, RecordRange::All, after, limit)?;
         page.items.retain(|account| account.state != AccountState::Leaving);
         Ok(page)
@@ -30,7 +30,7 @@ impl Team {
         limit: usize,
     ) -> Result<RecordPage<String>> {
         by.must_manage_own()?;
-        let is_owner = self.visible_projects(by)?.iter().any(|project| project.role == Role::Owner);
+        let is_owner = self.access.visible_projects(by)?.iter().any(|project| project.role == Role::Owner);
         if !is_owner && !by.is_admin() {
             return Err(Error::denied("only owners of a project may look for users"));
         }

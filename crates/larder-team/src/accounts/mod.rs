@@ -6,14 +6,18 @@ mod passwords;
 
 pub use passwords::{NewPassword, WRONG_CODE, WRONG_PASSWORD};
 
-use crate::callers::Caller;
+use crate::access::Access;
+use crate::callers::{Caller, Callers};
+use crate::members::Members;
 use crate::passwords::{generated_password, hash};
 use crate::records::{
-    Account, AccountState, AuditEvent, Precondition, Prepared, RecordChanges, ServerRole,
+    Account, AccountState, AuditEvent, Precondition, Prepared, RecordChanges, Records, ServerRole,
     USER_NAME_MAX_BYTES, UnknownFields, Versioned, names_of_changed,
 };
-use crate::{Team, retry};
+use crate::tokens::Tokens;
+use crate::{ServiceParts, retry};
 use larder_core::{Error, ProjectNumber, Result, Role};
+use std::sync::Arc;
 
 /// Name of the user that the first start creates.
 pub const ADMIN: &str = "admin";
@@ -94,7 +98,28 @@ impl UserChange {
     }
 }
 
-impl Team {
+/// The accounts of users, with their passwords.
+pub struct Accounts {
+    records: Records,
+    random: fn(&mut [u8]),
+    callers: Arc<Callers>,
+    access: Arc<Access>,
+    tokens: Arc<Tokens>,
+    members: Arc<Members>,
+}
+
+impl Accounts {
+    pub(crate) fn new(parts: &ServiceParts, tokens: &Arc<Tokens>, members: &Arc<Members>) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            random: parts.random,
+            callers: parts.callers.clone(),
+            access: parts.access.clone(),
+            tokens: tokens.clone(),
+            members: members.clone(),
+        })
+    }
+
     /// Creates the user `admin` if there is no admin. Returns the password if it was generated here.
     ///
     /// # Errors
@@ -120,17 +145,17 @@ impl Team {
         Ok((is_generated && is_added).then_some(password))
     }
 
-    /// Returns true while the first admin has the password that [`Team::ensure_admin`] has generated.
+    /// Returns true while the first admin has the password that [`Accounts::ensure_admin`] has generated.
     ///
     /// # Errors
     /// Errors of the catalog.
     pub fn has_first_password(&self) -> Result<bool> {
-        Ok(self.account(ADMIN)?.is_some_and(|admin| admin.record.has_first_password))
+        Ok(self.records.account(ADMIN)?.is_some_and(|admin| admin.record.has_first_password))
     }
 
     /// Returns true if there is an admin, or a user named `admin`.
     fn has_admin(&self) -> Result<bool> {
-        Ok(self.records.guard(ADMINS)?.record.count > 0 || self.account(ADMIN)?.is_some())
+        Ok(self.records.guard(ADMINS)?.record.count > 0 || self.records.account(ADMIN)?.is_some())
     }
 
     /// Prepares a new user.
@@ -138,9 +163,9 @@ impl Team {
     /// # Errors
     /// `Denied` if `by` is not an admin who is there; `Exists` if the name is taken, or if another user has
     /// the e-mail address; `Invalid` for a bad name, address or password; errors of the catalog.
-    pub fn add_user(&self, by: &Caller, new: NewUser) -> Result<Prepared<Account>> {
+    pub fn add(&self, by: &Caller, new: NewUser) -> Result<Prepared<Account>> {
         by.must_be_admin()?;
-        self.check_presence(by)?;
+        self.callers.check_presence(by)?;
         let NewUser { name, password, server_role, home, email, quota_bytes } = new;
         self.check_email(&name, email.as_deref())?;
         self.check_new_name(&name)?;
@@ -176,7 +201,7 @@ impl Team {
     /// `Invalid` for a bad name; `Exists` if it is taken; errors of the catalog.
     fn check_new_name(&self, name: &str) -> Result<()> {
         check_name(name)?;
-        let what = match self.account(name)?.map(|existing| existing.record.state) {
+        let what = match self.records.account(name)?.map(|existing| existing.record.state) {
             None => return Ok(()),
             Some(AccountState::Leaving) => format!("user {name} is still being removed"),
             Some(AccountState::Active | AccountState::Disabled) => format!("user {name} already exists"),
@@ -210,7 +235,7 @@ impl Team {
         if account.is_active_admin() {
             self.add_admin(changes)?;
         }
-        home.map_or(Ok(()), |role| self.join_home(changes, &account.name, role))
+        home.map_or(Ok(()), |role| self.members.join_home(changes, &account.name, role))
     }
 
     /// Checks that the caller may make `change` to the user `name`.
@@ -220,7 +245,7 @@ impl Team {
     /// factor without the present password.
     pub fn check_change(&self, by: &Caller, name: &str, change: &UserChange) -> Result<()> {
         by.must_be_admin()?;
-        self.check_presence(by)?;
+        self.callers.check_presence(by)?;
         let locks_out = change.password.is_some() || change.ends_second_factor || change.ends_passkeys;
         if locks_out && name == by.user { by.must_send_password() } else { Ok(()) }
     }
@@ -229,10 +254,10 @@ impl Team {
     /// the new version.
     ///
     /// # Errors
-    /// Errors of [`Team::check_change`]; `Denied` for the last admin who can log in; `Conflict` if the
+    /// Errors of [`Accounts::check_change`]; `Denied` for the last admin who can log in; `Conflict` if the
     /// account was changed since; `Exists` if another user has the e-mail address; `Invalid` for a bad
     /// address or password; errors of the catalog.
-    pub fn change_user(
+    pub fn change(
         &self,
         by: &Caller,
         seen: &Versioned<Account>,
@@ -272,10 +297,10 @@ impl Team {
             self.add_admin(&mut changes)?;
         }
         if change.ends_tokens {
-            self.forget_tokens(&mut changes, &before.name)?;
+            self.tokens.forget_tokens(&mut changes, &before.name)?;
         }
         self.records.commit(changes)?;
-        self.user(&before.name)
+        self.records.user(&before.name)
     }
 
     fn add_admin(&self, changes: &mut RecordChanges) -> Result<()> {

@@ -1,12 +1,13 @@
 //! Checks and changes the passwords of users, and records their uses.
 
+use super::Accounts;
 use crate::callers::{Caller, STRANGER};
 use crate::passwords::{generated_password, hash, is_right};
 use crate::records::{
     Account, AccountState, AuditEvent, BrowserSession, Precondition, RecordChanges, RequestClient, ShareLink,
     Token, Versioned,
 };
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::Result;
 use larder_store::Durability;
 use serde::{Deserialize, Serialize};
@@ -32,16 +33,16 @@ pub struct NewPassword {
     pub end_devices: bool,
 }
 
-impl Team {
+impl Accounts {
     /// Returns the user if the password is right and the user can log in. It takes equally long for any name,
     /// so that the time does not reveal which names exist.
     ///
-    /// A user with a second factor has no access as this caller before [`Team::with_code`].
+    /// A user with a second factor has no access as this caller before [`crate::LogIns::with_code`].
     ///
     /// # Errors
     /// `Corrupt` for a damaged account; errors of the catalog.
     pub fn verify(&self, name: &str, password: &str) -> Result<Option<Caller>> {
-        let found = self.account(name)?.map(|kept| kept.record);
+        let found = self.records.account(name)?.map(|kept| kept.record);
         let active = found.filter(|account| account.state == AccountState::Active);
         let hash = active.as_ref().map_or(UNKNOWN_HASH, |account| account.hash.as_str());
         let is_right = is_right(password, hash)?;
@@ -52,7 +53,7 @@ impl Team {
     /// `wrong-password`. An unknown name is not recorded, because it may be a password that was typed into
     /// the wrong field. An error is only logged.
     pub fn note_failed_login(&self, name: &str, client: &Arc<RequestClient>, reason: &'static str) {
-        match self.account(name) {
+        match self.records.account(name) {
             Ok(Some(found)) => {
                 // `verify` does not compare the password of such an account.
                 let is_closed = found.record.state != AccountState::Active;
@@ -97,15 +98,15 @@ impl Team {
     pub fn change_password(&self, by: &Caller, new: &NewPassword, cookie: Option<&str>) -> Result<usize> {
         by.must_send_password()?;
         let name = &by.user;
-        by.check_account(&self.user(name)?.record)?;
+        by.check_account(&self.records.user(name)?.record)?;
         let hash = hash(&new.password, self.random)?;
         retry(|| {
-            let Versioned { version, record: account } = self.user(name)?;
+            let Versioned { version, record: account } = self.records.user(name)?;
             // Another change during the hash, such as a removal, must not be undone.
             by.check_account(&account)?;
             let mut changes = RecordChanges::default();
             if new.end_devices {
-                self.forget_tokens(&mut changes, name)?;
+                self.tokens.forget_tokens(&mut changes, name)?;
             }
             let own = self.session_of(&account, cookie)?;
             let mut account = Account { hash: hash.clone(), has_first_password: false, ..account };
@@ -128,7 +129,7 @@ impl Team {
             changes.note(by.event("password-changed", name));
             self.records.commit(changes)
         })?;
-        self.count_tokens(name)
+        self.tokens.count(name)
     }
 
     /// Returns the session with this cookie, if it belongs to `account`.

@@ -4,12 +4,14 @@ mod token_uses;
 
 pub(crate) use token_uses::TokenUses;
 
-use crate::Team;
+use crate::TeamParts;
+use crate::cache::Cache;
 use crate::records::{
-    Account, AccountState, AuditEvent, BrowserSession, RequestClient, Scopes, ServerRole, Token, TokenKind,
-    Versioned,
+    Account, AccountState, AuditEvent, BrowserSession, Records, RequestClient, Scopes, ServerRole, Token,
+    TokenKind, Versioned,
 };
 use larder_core::{Error, ProjectNumber, Result, Timestamp};
+use larder_drive::Clock;
 use larder_drive::actor::SERVER_MACHINE;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -91,7 +93,7 @@ impl Caller {
     }
 
     /// Returns the caller who has sent the right password of an account. If the account has a second factor,
-    /// this caller has no access before [`Team::with_code`].
+    /// this caller has no access before [`crate::LogIns::with_code`].
     pub(crate) fn with_password(account: &Account) -> Self {
         Self {
             user: account.name.clone(),
@@ -258,7 +260,31 @@ pub(crate) struct Identity {
     pub(crate) stamp: AccountStamp,
 }
 
-impl Team {
+/// Finds the callers of tokens, checks that credentials are still valid, and records their use.
+pub struct Callers {
+    records: Records,
+    clock: Clock,
+    /// Accounts that can log in, by name.
+    identities: Cache<String, Identity>,
+    /// Tokens that were used recently, by key.
+    live_tokens: Cache<Vec<u8>, Token>,
+    /// Sessions that were used recently, by key.
+    live_sessions: Cache<Vec<u8>, BrowserSession>,
+    token_uses: TokenUses,
+}
+
+impl Callers {
+    pub(crate) fn new(parts: &TeamParts, records: &Records) -> Arc<Self> {
+        Arc::new(Self {
+            records: records.clone(),
+            clock: parts.clock.clone(),
+            identities: Cache::default(),
+            live_tokens: Cache::default(),
+            live_sessions: Cache::default(),
+            token_uses: TokenUses::default(),
+        })
+    }
+
     /// Returns the caller whose token has this secret. Returns `None` for an unknown or expired token, and if
     /// its user cannot log in. Reads records only on a miss in the access cache.
     ///
@@ -296,8 +322,8 @@ impl Team {
         Ok(is_there && self.identity(&caller.user)?.is_some_and(is_same))
     }
 
-    /// Does the same as [`Team::confirm`] during a long request. If a record cannot be read, the credentials
-    /// count as valid. For a request in a project, see [`Team::still_permits`].
+    /// Does the same as [`Callers::confirm`] during a long request. If a record cannot be read, the
+    /// credentials count as valid. For a request in a project, see [`crate::Access::still_permits`].
     pub fn is_current(&self, caller: &Caller) -> bool {
         self.confirm(caller).unwrap_or(true)
     }
@@ -322,7 +348,7 @@ impl Team {
             let found: Option<Versioned<Token>> = self.records.find(key)?;
             Ok(found.map(|kept| kept.record))
         })?;
-        Ok(token.filter(|token| token.expires.is_none_or(|end| self.latest_now() < end)))
+        Ok(token.filter(|token| token.expires.is_none_or(|end| self.records.latest_now() < end)))
     }
 
     /// Checks that the user of the caller is there. All that gives or takes access to accounts needs this:
@@ -356,9 +382,9 @@ impl Team {
         let found: Option<BrowserSession> = self.live_sessions.find(key, version, |key| {
             let found: Option<Versioned<BrowserSession>> = self.records.find(key)?;
             let Some(Versioned { record: session, .. }) = found else { return Ok(None) };
-            let account = self.account(&session.user)?;
+            let account = self.records.account(&session.user)?;
             Ok(account.filter(|account| session.belongs_to(&account.record)).map(|_| session))
         })?;
-        Ok(found.filter(|session| self.latest_now() < session.until))
+        Ok(found.filter(|session| self.records.latest_now() < session.until))
     }
 }

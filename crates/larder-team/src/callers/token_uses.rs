@@ -1,9 +1,10 @@
 //! Records when tokens and sessions are used. Remembers when that was done last, so that most requests write
 //! nothing.
 
+use super::Callers;
+use crate::DAY_NS;
 use crate::callers::Caller;
 use crate::records::{BrowserSession, LastUse, Precondition, RecordChanges, Token, Versioned};
-use crate::{DAY_NS, Team};
 use larder_core::{Result, Timestamp};
 use larder_store::Durability;
 use parking_lot::Mutex;
@@ -41,7 +42,7 @@ impl TokenUses {
     }
 }
 
-impl Team {
+impl Callers {
     /// Returns true if the recorded use of the caller's token or session is more than a minute old. This is
     /// cheap enough for each request.
     pub fn is_use_due(&self, caller: &Caller) -> bool {
@@ -99,7 +100,7 @@ impl Team {
 
     /// Returns when a session ends that is used now, and never again.
     pub(crate) fn end_without_use(&self) -> Timestamp {
-        Timestamp(self.latest_now().0.saturating_add(UNUSED_NS))
+        Timestamp(self.records.latest_now().0.saturating_add(UNUSED_NS))
     }
 }
 

@@ -1,9 +1,10 @@
 //! Lets devices hold contents of projects, as far as the threads of their drives allow.
 
+use super::Drives;
 use crate::callers::SERVER;
 use crate::holders::device_of;
 use crate::records::{Project, Versioned};
-use crate::{Caller, Team, retry};
+use crate::{Caller, retry};
 use larder_core::{Error, Head, KeepHeld, ProjectNumber, Result};
 use larder_drive::{Actor, Door};
 use larder_protocol::HeldFile;
@@ -18,7 +19,7 @@ const PROJECTS_MAX: usize = 100;
 /// The most of them for which the same user pays.
 const PROJECTS_OF_USER_MAX: usize = 20;
 
-impl Team {
+impl Drives {
     /// Records that the device of `by` has the chunks of `files`, so that commits to a project may refer to
     /// them.
     ///
@@ -32,11 +33,11 @@ impl Team {
         keep: KeepHeld,
     ) -> Result<()> {
         let device = device_of(by)?;
-        let drive = self.drive(project)?;
+        let drive = self.open(project)?;
         if !drive.has_held() && project != ProjectNumber::HOME {
             self.check_place(project)?;
         }
-        self.fetch_from_holders(project, &drive)?;
+        self.holders.fetch_from_holders(project, &drive)?;
         retry(|| {
             let at = self.clock.now();
             let mut expect = Vec::new();
@@ -67,13 +68,13 @@ impl Team {
     /// `Denied` if there are too many on the server, or too many for which the same user pays; errors of the
     /// catalog.
     fn check_place(&self, project: ProjectNumber) -> Result<()> {
-        let payer = self.project(project)?.record.payer;
+        let payer = self.records.project(project)?.record.payer;
         let mut all = 0;
         let mut own = 0;
         self.records.each(|Versioned { record: other, .. }: Versioned<Project>| {
             let is_active = other.number != ProjectNumber::HOME && other.purge_at.is_none();
             // Since the last start, perhaps no one has opened it. One that cannot be opened has no threads.
-            if is_active && self.drive(other.number).is_ok_and(|drive| drive.has_held()) {
+            if is_active && self.open(other.number).is_ok_and(|drive| drive.has_held()) {
                 all += 1;
                 own += usize::from(other.payer == payer);
             }
@@ -93,9 +94,9 @@ impl Team {
     /// Does the same for a deleted project that is to be restored, if devices hold contents of it.
     ///
     /// # Errors
-    /// Errors of [`Team::check_place`]; `NotFound` once its purge has begun.
+    /// Errors of [`Drives::check_place`]; `NotFound` once its purge has begun.
     pub(crate) fn check_place_again(&self, project: ProjectNumber) -> Result<()> {
-        let drive = self.drive(project)?;
+        let drive = self.open(project)?;
         if HeldContent::is_any(drive.catalog())? { self.check_place(project) } else { Ok(()) }
     }
 }

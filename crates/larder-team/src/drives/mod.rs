@@ -4,45 +4,76 @@
 mod held;
 mod quota;
 
-pub(crate) use quota::QuotaShare;
-
+use crate::cache::Cache;
 use crate::callers::SERVER;
-use crate::records::{Project, Versioned, unknown_project};
-use crate::{DAY_NS, Team};
+use crate::holders::Holders;
+use crate::records::{Project, Records, Versioned, unknown_project};
+use crate::{DAY_NS, TeamParts};
 use larder_core::{DrivePath, ProjectNumber, Result};
-use larder_drive::{Actor, Door, Drive, DriveParts, NO_QUOTA, ProjectSettings};
+use larder_drive::{Actor, Clock, Door, Drive, DriveParts, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HeldContent, RawTable, records};
-use larder_store::{Durability, Op};
-use quota::PayerQuota;
-use std::sync::Arc;
+use larder_store::{Durability, Op, ProjectStore};
+use parking_lot::Mutex;
+use quota::{PayerQuota, QuotaShare};
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
-impl Team {
+/// The drives of all projects, with their quotas. Others reach a drive only through [`crate::Access`].
+pub struct Drives {
+    /// These drives, for each of them to ask for its quota.
+    this: Weak<Self>,
+    records: Records,
+    store: Arc<dyn ProjectStore>,
+    home: Arc<Drive>,
+    clock: Clock,
+    random: fn(&mut [u8]),
+    holders: Arc<Holders>,
+    /// The open drives, except that of the first project.
+    opened: Mutex<HashMap<ProjectNumber, Arc<Drive>>>,
+    quota_shares: Cache<ProjectNumber, Arc<QuotaShare>>,
+}
+
+impl Drives {
+    pub(crate) fn new(parts: &TeamParts, records: &Records, holders: &Arc<Holders>) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            records: records.clone(),
+            store: parts.store.clone(),
+            home: parts.home.clone(),
+            clock: parts.clock.clone(),
+            random: parts.random,
+            holders: holders.clone(),
+            opened: Mutex::default(),
+            quota_shares: Cache::default(),
+        })
+    }
+
     /// Returns the drive of a project if it is open.
-    pub(crate) fn open_drive(&self, number: ProjectNumber) -> Option<Arc<Drive>> {
+    pub(crate) fn if_open(&self, number: ProjectNumber) -> Option<Arc<Drive>> {
         if number == ProjectNumber::HOME {
             return Some(self.home.clone());
         }
         // Another thread that holds the lock may be opening a drive.
-        self.drives.try_lock()?.get(&number).cloned()
+        self.opened.try_lock()?.get(&number).cloned()
     }
 
     /// Returns the drive of a project, also of a deleted one. The first call opens it.
     ///
     /// # Errors
     /// `NotFound` for an unknown project, and once its purge has begun; errors of the store.
-    pub(crate) fn drive(&self, number: ProjectNumber) -> Result<Arc<Drive>> {
+    pub(crate) fn open(&self, number: ProjectNumber) -> Result<Arc<Drive>> {
         if number == ProjectNumber::HOME {
             return Ok(self.home.clone());
         }
-        let mut drives = self.drives.lock();
+        let mut drives = self.opened.lock();
         if let Some(drive) = drives.get(&number) {
             return Ok(drive.clone());
         }
         // Opening a drive creates its root folder. A purge first marks the record, and then takes this lock.
         // So the record is read under the lock: otherwise, a folder could appear in a purged project.
-        let Versioned { record: project, .. } = self.project(number)?;
+        let Versioned { record: project, .. } = self.records.project(number)?;
         if project.is_purged {
             return Err(unknown_project());
         }
@@ -52,7 +83,7 @@ impl Team {
             clock: self.clock.clone(),
             random: self.random,
         };
-        let shared_quota = PayerQuota { team: self.this.clone(), project: number };
+        let shared_quota = PayerQuota { drives: self.this.clone(), project: number };
         let settings = ProjectSettings {
             history_ns: self.history_ns(&project),
             shared_quota: Some(Arc::new(shared_quota)),
@@ -60,7 +91,7 @@ impl Team {
         let drive = self.home.beside(parts, settings)?;
         self.apply_settings(&drive, &project);
         if project.purge_at.is_none() {
-            self.find_held(number, &drive)?;
+            self.holders.find_held(number, &drive)?;
         } else if HeldContent::is_any(drive.catalog())? {
             // Members may read as soon as it is restored.
             self.store.check_reads(number);
@@ -69,9 +100,15 @@ impl Team {
         Ok(drive)
     }
 
+    /// Closes the drive of a project whose purge has begun. It is not opened again.
+    pub(crate) fn close_purged(&self, number: ProjectNumber) {
+        let closed = self.opened.lock().remove(&number);
+        drop(closed);
+    }
+
     /// Frees what a deleted project needs to read contents that devices hold.
     pub(crate) fn end_fetching(&self, number: ProjectNumber) {
-        let mut drives = self.drives.lock();
+        let mut drives = self.opened.lock();
         let is_held = drives.get(&number).is_some_and(|drive| drive.has_held());
         let closed = if is_held { drives.remove(&number) } else { None };
         drop(drives);
@@ -83,10 +120,10 @@ impl Team {
     /// Lets a restored project read these contents again.
     ///
     /// # Errors
-    /// Errors of [`Team::find_held`].
+    /// Errors of [`crate::Holders::find_held`].
     pub(crate) fn resume_fetching(&self, number: ProjectNumber) -> Result<()> {
-        let open = self.drives.lock().get(&number).cloned();
-        open.map_or(Ok(()), |drive| self.find_held(number, &drive))
+        let open = self.opened.lock().get(&number).cloned();
+        open.map_or(Ok(()), |drive| self.holders.find_held(number, &drive))
     }
 
     /// Applies changed settings to the drive of a project, if it is open.
@@ -95,10 +132,10 @@ impl Team {
     /// `NotFound` for an unknown project; `Corrupt` for a damaged record; errors of the catalog.
     pub(crate) fn renew_settings(&self, number: ProjectNumber) -> Result<()> {
         // Read under the lock: after two changes at the same time, the drive must have the last one.
-        let drives = self.drives.lock();
+        let drives = self.opened.lock();
         let drive = if number == ProjectNumber::HOME { Some(&self.home) } else { drives.get(&number) };
         if let Some(drive) = drive {
-            self.apply_settings(drive, &self.project(number)?.record);
+            self.apply_settings(drive, &self.records.project(number)?.record);
         }
         Ok(())
     }
@@ -106,7 +143,7 @@ impl Team {
     /// Ends all reads that wait for a device. Call it before the doors close.
     pub fn stop_fetching(&self) {
         self.home.stop_fetching();
-        self.drives.lock().values().for_each(|drive| drive.stop_fetching());
+        self.opened.lock().values().for_each(|drive| drive.stop_fetching());
     }
 
     fn apply_settings(&self, drive: &Drive, project: &Project) {
@@ -143,7 +180,7 @@ impl Team {
         let mut count = 0;
         self.records.each(|Versioned { record: project, .. }: Versioned<Project>| {
             if !project.is_purged {
-                count += self.drive(project.number)?.purge_deleted_in(actor, &DrivePath::default())?;
+                count += self.open(project.number)?.purge_deleted_in(actor, &DrivePath::default())?;
             }
             Ok(())
         })?;
@@ -151,7 +188,7 @@ impl Team {
     }
 
     fn maintain(&self, project: &Project) -> Result<usize> {
-        let drive = self.drive(project.number)?;
+        let drive = self.open(project.number)?;
         // A shorter retention may apply by now.
         self.renew_settings(project.number)?;
         self.forget_former_devices(&drive)?;
@@ -169,7 +206,7 @@ impl Team {
                 let device =
                     if table == RawTable::Rules { Some(&key[..]) } else { key.strip_prefix(&ranges[..]) };
                 if let Some(device) = device
-                    && !self.has_token(device)?
+                    && !self.records.has_token(device)?
                 {
                     ops.push(Op::SetRecord { table, key, value: None });
                 }

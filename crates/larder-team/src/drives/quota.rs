@@ -4,7 +4,7 @@
 //! for which this user pays: a drive asks here for the remaining bytes. Deleted files do not count, so
 //! deleting files frees quota at once.
 
-use crate::Team;
+use super::Drives;
 use crate::records::{Project, Versioned, unknown_project};
 use larder_core::{ProjectNumber, Result};
 use larder_drive::{Drive, NO_QUOTA, SharedQuota};
@@ -17,28 +17,28 @@ use std::time::Duration;
 const RENEWAL: Duration = Duration::from_secs(1);
 
 /// The quota of the user who pays for a project, as the drive of the project sees it.
-pub(crate) struct PayerQuota {
-    pub(crate) team: Weak<Team>,
-    pub(crate) project: ProjectNumber,
+pub(super) struct PayerQuota {
+    pub(super) drives: Weak<Drives>,
+    pub(super) project: ProjectNumber,
 }
 
 impl SharedQuota for PayerQuota {
     fn may_limit(&self) -> bool {
         let is_limited = |share: Arc<QuotaShare>| share.quota_bytes != NO_QUOTA;
-        self.team.upgrade().is_some_and(|team| team.share_of(self.project).map_or(true, is_limited))
+        self.drives.upgrade().is_some_and(|drives| drives.share_of(self.project).map_or(true, is_limited))
     }
 
     fn bytes_at_least(&self) -> Result<u64> {
-        self.team.upgrade().map_or(Ok(NO_QUOTA), |team| team.left_at_least(self.project))
+        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| drives.left_at_least(self.project))
     }
 
     fn bytes(&self) -> Result<u64> {
-        self.team.upgrade().map_or(Ok(NO_QUOTA), |team| team.left_for(self.project))
+        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| drives.left_for(self.project))
     }
 }
 
 /// The payer's quota, and the other projects that share it.
-pub(crate) struct QuotaShare {
+pub(super) struct QuotaShare {
     /// The quota of the payer, or [`NO_QUOTA`].
     quota_bytes: u64,
     /// The other projects that the payer pays for.
@@ -54,7 +54,7 @@ impl QuotaShare {
     }
 }
 
-impl Team {
+impl Drives {
     /// Returns the bytes of the files in the projects that `user` pays for, as all doors show them, or
     /// 2^64 - 1 if there are more. Deleted projects do not count.
     ///
@@ -78,7 +78,7 @@ impl Team {
     /// Returns the size of a project. One that cannot be read counts as empty, so that it does not block the
     /// payer's other projects.
     fn size(&self, number: ProjectNumber, read: impl Fn(&Drive) -> Result<u64>) -> u64 {
-        let size = self.drive(number).and_then(|drive| read(&drive));
+        let size = self.open(number).and_then(|drive| read(&drive));
         size.unwrap_or_else(|error| {
             tracing::debug!(%error, project = %number, "size of a project unknown");
             0
@@ -127,7 +127,7 @@ impl Team {
 
     fn share_of(&self, number: ProjectNumber) -> Result<Arc<QuotaShare>> {
         let version = self.records.access_version();
-        let found = self.shares.find(&number, version, |number| self.read_share(*number))?;
+        let found = self.quota_shares.find(&number, version, |number| self.read_share(*number))?;
         found.ok_or_else(unknown_project)
     }
 
@@ -137,7 +137,7 @@ impl Team {
         let mut share =
             QuotaShare { quota_bytes: NO_QUOTA, others: Vec::new(), known_left: Mutex::default() };
         if let Some(payer) = payer
-            && let Some(quota_bytes) = self.account(&payer)?.and_then(|kept| kept.record.quota_bytes)
+            && let Some(quota_bytes) = self.records.account(&payer)?.and_then(|kept| kept.record.quota_bytes)
         {
             share.quota_bytes = quota_bytes;
             share.others = self.paid_by(&payer)?;

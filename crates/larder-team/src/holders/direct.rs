@@ -1,24 +1,35 @@
 //! Finds devices in the network of a reader, from which it can fetch chunks directly.
 
-use crate::{Caller, Team};
+use super::Holders;
+use crate::Caller;
 use larder_core::{ChunkId, NodeId, ProjectNumber, Result};
+use larder_drive::Drive;
 use larder_protocol::{WAYS_MAX, WireWay};
 
-impl Team {
+/// Chunks that a reader wants.
+pub struct ChunksOfFile<'a> {
+    /// The drive of the project.
+    pub drive: &'a Drive,
+    /// The file that has them.
+    pub file: NodeId,
+    /// Their ids.
+    pub ids: &'a [ChunkId],
+}
+
+impl Holders {
     /// Returns the direct routes by which `by` can fetch chunks of a file from its holders. There are none if
     /// the server has all of the chunks. Devices that an open transfer of the file has rejected are left out.
     /// The caller of this method must have checked that `by` may read them.
     ///
     /// # Errors
-    /// `NotFound` for an unknown project; errors of the store.
+    /// Errors of the store.
     pub fn direct_ways(
         &self,
         by: &Caller,
         project: ProjectNumber,
-        file: NodeId,
-        ids: &[ChunkId],
+        wanted: ChunksOfFile<'_>,
     ) -> Result<Vec<WireWay>> {
-        let drive = self.drive(project)?;
+        let ChunksOfFile { drive, file, ids } = wanted;
         // The request for the chunks reports that there is no such file.
         let Ok(node) = drive.node(file) else { return Ok(Vec::new()) };
         let mut holders = drive.held_content(&node)?.map(|held| held.holders).unwrap_or_default();
@@ -29,7 +40,7 @@ impl Team {
         }
         let ways = holders.iter().flat_map(|holder| {
             // The newest connection first, as for chunks that the server requests.
-            let links = self.holders.links(project, &holder.device).into_iter().rev();
+            let links = self.links(project, &holder.device).into_iter().rev();
             links.filter_map(move |link| Some(link.listener(by.address())?.way(holder.node, ids)))
         });
         let ways: Vec<WireWay> = ways.take(WAYS_MAX).collect();
@@ -39,6 +50,6 @@ impl Team {
 
     /// Returns true if `by` can fetch chunks directly from a device.
     pub fn is_reachable(&self, by: &Caller, project: ProjectNumber, device: &str) -> bool {
-        self.holders.links(project, device).iter().any(|link| link.listener(by.address()).is_some())
+        self.links(project, device).iter().any(|link| link.listener(by.address()).is_some())
     }
 }

@@ -1,7 +1,7 @@
 //! The devices from which open transfers get their files, in memory. Each request for chunks of a published
 //! file needs those of its transfers, and a project may have thousands of others.
 
-use crate::Team;
+use super::Holders;
 use crate::records::Transfer;
 use larder_core::{NodeId, ProjectNumber, Result};
 use larder_policy::transfer::{TransferSource, TransferState};
@@ -15,11 +15,11 @@ const KNOWN_MAX: usize = 10_000;
 
 /// The ids of devices that have a file, as the open transfers of the file see them.
 #[derive(Default)]
-pub(crate) struct SourceDevices {
+pub(super) struct SourceDevices {
     /// The devices that send the file.
-    pub(crate) used: HashSet<String>,
+    pub(super) used: HashSet<String>,
     /// The devices that sent wrong content.
-    pub(crate) rejected: HashSet<String>,
+    pub(super) rejected: HashSet<String>,
 }
 
 impl SourceDevices {
@@ -38,7 +38,7 @@ impl SourceDevices {
 /// The sources of open transfers, by project. Each project has its own lock, which is held while its
 /// transfers are read. So no project waits for the disk because of another one.
 #[derive(Default)]
-pub(crate) struct KnownSources(Mutex<HashMap<ProjectNumber, Arc<Mutex<ProjectSources>>>>);
+pub(super) struct KnownSources(Mutex<HashMap<ProjectNumber, Arc<Mutex<ProjectSources>>>>);
 
 impl KnownSources {
     /// Returns the sources in a project, as far as they are known.
@@ -56,14 +56,14 @@ impl KnownSources {
     }
 }
 
-impl Team {
+impl Holders {
     /// Returns the devices from which the open transfers of a file get its content, and those that they have
     /// rejected. An error is only logged: readers must not lose a file because of the record of a transfer.
     ///
     /// Reads the open transfers of a project once, and later only transfers that have changed since the last
     /// call.
-    pub(crate) fn source_devices(&self, project: ProjectNumber, file: NodeId) -> SourceDevices {
-        let known = self.holders.sources.in_project(project);
+    pub(super) fn source_devices(&self, project: ProjectNumber, file: NodeId) -> SourceDevices {
+        let known = self.sources.in_project(project);
         let mut known = known.lock();
         if let Err(error) = self.renew_sources(&mut known, project) {
             tracing::debug!(%error, "transfers not read");
@@ -78,12 +78,12 @@ impl Team {
         let (changes, changed) = self.records.changed_transfers(project, known.changes);
         if let Some(keys) = changed {
             for key in keys {
-                let now = self.stored_transfer(&key)?;
+                let now = self.records.stored_transfer(&key)?;
                 known.update(&key, now.as_ref().map(|kept| &kept.record));
             }
         } else {
             *known = ProjectSources::default();
-            self.open_transfers(project)?.iter().for_each(|open| known.update(&open.key, Some(open)));
+            self.records.open_transfers(project)?.iter().for_each(|open| known.update(&open.key, Some(open)));
         }
         known.changes = Some(changes);
         Ok(())

@@ -11,12 +11,15 @@ mod link;
 mod patience;
 mod source;
 
-use crate::records::{Token, Versioned};
-use crate::{Caller, Team, TokenKind};
+pub use direct::ChunksOfFile;
+
+use crate::records::{Records, Token, Versioned};
+use crate::{Caller, TeamParts, TokenKind};
 use known_sources::KnownSources;
 use larder_core::{Error, Node, ProjectNumber, Result, Timestamp};
-use larder_drive::Drive;
+use larder_drive::{Clock, Drive};
 use larder_protocol::{ChunkCall, ChunkReply, SendingPause, WireHolderState};
+use larder_store::ProjectStore;
 use larder_store::catalog::HeldContent;
 use link::Link;
 use parking_lot::Mutex;
@@ -33,28 +36,6 @@ const SEEN_MAX: usize = 10_000;
 
 /// Connections by project, and by the id of the device.
 type Links = HashMap<(ProjectNumber, String), Vec<Arc<Link>>>;
-
-/// The devices that are connected to send chunks, of all projects.
-#[derive(Default)]
-pub(crate) struct Holders {
-    /// The connections by project and by the id of the device, the newest last.
-    links: Mutex<Links>,
-    /// The time at which each device disconnected.
-    seen: Mutex<HashMap<String, Timestamp>>,
-    /// The devices from which open transfers get their files.
-    sources: KnownSources,
-}
-
-impl Holders {
-    fn links(&self, project: ProjectNumber, device: &str) -> Vec<Arc<Link>> {
-        self.links.lock().get(&(project, device.to_owned())).cloned().unwrap_or_default()
-    }
-
-    /// Returns true if the device sends chunks of its contents now.
-    pub(crate) fn is_online(&self, project: ProjectNumber, device: &str) -> bool {
-        self.links(project, device).iter().any(|link| !link.is_paused())
-    }
-}
 
 /// A device that holds a content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +56,7 @@ pub struct ListedHolder {
 
 /// A connection over which a device sends chunks. Dropping it unregisters the connection.
 pub struct HolderConnection {
-    team: Arc<Team>,
+    holders: Arc<Holders>,
     project: ProjectNumber,
     device: String,
     link: Arc<Link>,
@@ -114,7 +95,7 @@ impl HolderConnection {
 impl Drop for HolderConnection {
     fn drop(&mut self) {
         self.link.end();
-        let holders = &self.team.holders;
+        let holders = &self.holders;
         let key = (self.project, self.device.clone());
         let mut links = holders.links.lock();
         if let Some(own) = links.get_mut(&key) {
@@ -128,17 +109,41 @@ impl Drop for HolderConnection {
         if seen.len() >= SEEN_MAX {
             seen.clear();
         }
-        seen.insert(key.1, self.team.clock.now());
+        seen.insert(key.1, holders.clock.now());
     }
 }
 
-impl Team {
+/// The devices that are connected to send chunks, of all projects.
+pub struct Holders {
+    records: Records,
+    store: Arc<dyn ProjectStore>,
+    clock: Clock,
+    /// The connections by project and by the id of the device, the newest last.
+    links: Mutex<Links>,
+    /// The time at which each device disconnected.
+    seen: Mutex<HashMap<String, Timestamp>>,
+    /// The devices from which open transfers get their files.
+    sources: KnownSources,
+}
+
+impl Holders {
+    pub(crate) fn new(parts: &TeamParts, records: &Records) -> Arc<Self> {
+        Arc::new(Self {
+            records: records.clone(),
+            store: parts.store.clone(),
+            clock: parts.clock.clone(),
+            links: Mutex::default(),
+            seen: Mutex::default(),
+            sources: KnownSources::default(),
+        })
+    }
+
     /// Registers a connection of the caller's device, over which it sends chunks for a project. Returns it
     /// with the queue of chunk requests.
     ///
     /// # Errors
     /// `Denied` for another caller than a device, and for one with 16 connections to the project.
-    pub fn connect_holder(
+    pub fn connect(
         self: &Arc<Self>,
         by: &Caller,
         project: ProjectNumber,
@@ -147,26 +152,35 @@ impl Team {
         // The queue stays short, because each call waits for its answer.
         let (sender, calls) = unbounded_channel();
         let link = Arc::new(Link::new(sender, by.address()));
-        let mut links = self.holders.links.lock();
+        let mut links = self.links.lock();
         let own = links.entry((project, device.clone())).or_default();
         if own.len() >= LINKS_MAX {
             return Err(Error::denied(format!("this device already has {LINKS_MAX} such connections")));
         }
         own.push(link.clone());
         drop(links);
-        Ok((HolderConnection { team: self.clone(), project, device, link }, calls))
+        Ok((HolderConnection { holders: self.clone(), project, device, link }, calls))
+    }
+
+    fn links(&self, project: ProjectNumber, device: &str) -> Vec<Arc<Link>> {
+        self.links.lock().get(&(project, device.to_owned())).cloned().unwrap_or_default()
+    }
+
+    /// Returns true if the device sends chunks of its contents now.
+    pub(crate) fn is_online(&self, project: ProjectNumber, device: &str) -> bool {
+        self.links(project, device).iter().any(|link| !link.is_paused())
     }
 
     /// Lets the drive of a project fetch chunks from devices, if any device holds contents of the project.
     ///
     /// # Errors
     /// `Corrupt` for damaged data; errors of the catalog, and from starting threads.
-    pub(crate) fn find_held(&self, project: ProjectNumber, drive: &Drive) -> Result<()> {
+    pub(crate) fn find_held(self: &Arc<Self>, project: ProjectNumber, drive: &Drive) -> Result<()> {
         if HeldContent::is_any(drive.catalog())? { self.fetch_from_holders(project, drive) } else { Ok(()) }
     }
 
     /// Does the same in any case.
-    pub(crate) fn fetch_from_holders(&self, project: ProjectNumber, drive: &Drive) -> Result<()> {
+    pub(crate) fn fetch_from_holders(self: &Arc<Self>, project: ProjectNumber, drive: &Drive) -> Result<()> {
         if drive.has_held() {
             return Ok(());
         }
@@ -174,7 +188,7 @@ impl Team {
         self.store.check_reads(project);
         let cache = self.store.held_cache();
         let catalog = self.store.catalog(project, self.clock.now())?;
-        let source = HolderChunks::new(self.this.clone(), project, catalog, cache.clone());
+        let source = HolderChunks::new(Arc::downgrade(self), project, catalog, cache.clone());
         drive.fetch_held_from(Arc::new(source), &cache)
     }
 
@@ -182,12 +196,7 @@ impl Team {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn holders_of(
-        &self,
-        project: ProjectNumber,
-        drive: &Drive,
-        file: &Node,
-    ) -> Result<Vec<ListedHolder>> {
+    pub fn of_file(&self, project: ProjectNumber, drive: &Drive, file: &Node) -> Result<Vec<ListedHolder>> {
         match drive.held_content(file)? {
             Some(held) => self.listed_holders(project, &held),
             None => Ok(Vec::new()),
@@ -202,13 +211,13 @@ impl Team {
     fn listed_holder(&self, project: ProjectNumber, device: &str) -> Result<ListedHolder> {
         let found: Option<Versioned<Token>> = self.records.find_in(Some(Token::BY_ID), device.as_bytes())?;
         let token = found.map(|kept| kept.record);
-        let links = self.holders.links(project, device);
+        let links = self.links(project, device);
         let pauses: Vec<Option<SendingPause>> = links.iter().map(|link| link.pause()).collect();
         let is_online = pauses.iter().any(Option::is_none);
         // The first one to end, if the device has several connections.
         let pause = pauses.into_iter().flatten().min_by_key(|pause| pause.until.map_or(i64::MAX, |at| at.0));
-        let left = self.holders.seen.lock().get(device).copied();
-        let used = token.as_ref().map(|token| self.last_use(token)).transpose()?.flatten();
+        let left = self.seen.lock().get(device).copied();
+        let used = token.as_ref().map(|token| self.records.last_use(token)).transpose()?.flatten();
         let connected = (!links.is_empty()).then(|| self.clock.now());
         let last_seen = [left, used.map(|used| used.at), connected].into_iter().flatten().max();
         let (name, user) = token.map(|token| (token.name, token.user)).unwrap_or_default();

@@ -1,9 +1,8 @@
 //! Fetches the chunks of a project that only devices have. The drive of the project calls this for chunks
 //! that the server lacks, and verifies them. If a device fails, the next one that has the content is asked.
 
-use super::ListedHolder;
 use super::link::{Link, silent};
-use crate::Team;
+use super::{Holders, ListedHolder};
 use crate::records::{Token, Versioned};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, KeepHeld, NodeId, ProjectNumber, Result, Timestamp};
@@ -20,7 +19,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The devices that hold contents of a project, as the drive of the project sees them.
 pub(super) struct HolderChunks {
-    team: Weak<Team>,
+    devices: Weak<Holders>,
     project: ProjectNumber,
     catalog: Arc<dyn Catalog>,
     cache: Arc<HeldCache>,
@@ -35,12 +34,12 @@ struct HolderLink<'a> {
 
 impl HolderChunks {
     pub(super) fn new(
-        team: Weak<Team>,
+        devices: Weak<Holders>,
         project: ProjectNumber,
         catalog: Arc<dyn Catalog>,
         cache: Arc<HeldCache>,
     ) -> Self {
-        Self { team, project, catalog, cache, has_ended: AtomicBool::new(false) }
+        Self { devices, project, catalog, cache, has_ended: AtomicBool::new(false) }
     }
 
     /// Returns the held content of a file, with its holders. A reader may still have an earlier version open.
@@ -50,9 +49,9 @@ impl HolderChunks {
 
     /// Returns the connections to devices that send chunks now.
     fn connections<'a>(&self, held: &'a HeldContent) -> Vec<HolderLink<'a>> {
-        let Some(team) = self.team.upgrade() else { return Vec::new() };
+        let Some(devices) = self.devices.upgrade() else { return Vec::new() };
         let connections = held.holders.iter().flat_map(|holder| {
-            let links = team.holders.links(self.project, &holder.device);
+            let links = devices.links(self.project, &holder.device);
             links.into_iter().rev().map(move |link| HolderLink { link, holder })
         });
         connections.filter(|connection| !connection.link.is_paused()).collect()
@@ -63,8 +62,8 @@ impl HolderChunks {
     /// others, and stalled ones last. None is left out: a wrong report of one reader must not take the file
     /// from others.
     fn rank(&self, connections: &mut [HolderLink<'_>], of: NodeId) {
-        let Some(team) = self.team.upgrade().filter(|_| connections.len() > 1) else { return };
-        let sources = team.source_devices(self.project, of);
+        let Some(devices) = self.devices.upgrade().filter(|_| connections.len() > 1) else { return };
+        let sources = devices.source_devices(self.project, of);
         connections.sort_by_cached_key(|HolderLink { link, holder }| {
             let is_rejected = sources.rejected.contains(&holder.device);
             (link.is_stalled(), is_rejected, !sources.used.contains(&holder.device))
@@ -73,11 +72,12 @@ impl HolderChunks {
 
     /// Returns the error for a content whose devices are all offline or paused.
     fn absent(&self, held: &HeldContent) -> Error {
-        let team = self.team.upgrade();
-        let holders = team.and_then(|team| team.listed_holders(self.project, held).ok()).unwrap_or_default();
+        let devices = self.devices.upgrade();
+        let holders =
+            devices.and_then(|devices| devices.listed_holders(self.project, held).ok()).unwrap_or_default();
         let names: Vec<String> = holders.iter().map(described).collect();
         let what = format!("the content is not at the server: {}", names.join("; "));
-        let wait = self.team.upgrade().and_then(|team| wait_for(&holders, team.clock.now()));
+        let wait = self.devices.upgrade().and_then(|devices| wait_for(&holders, devices.clock.now()));
         Error::unavailable(what).with_retry_after(wait).elsewhere()
     }
 }
@@ -167,8 +167,8 @@ impl ChunkSource for HolderChunks {
     }
 
     fn device_name(&self, id: &str) -> Result<String> {
-        let Some(team) = self.team.upgrade() else { return Ok(String::new()) };
-        let found: Option<Versioned<Token>> = team.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
+        let Some(devices) = self.devices.upgrade() else { return Ok(String::new()) };
+        let found: Option<Versioned<Token>> = devices.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
         Ok(found.map(|kept| kept.record.name).unwrap_or_default())
     }
 

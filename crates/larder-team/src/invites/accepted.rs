@@ -3,7 +3,7 @@
 //! One commit adds the member and decrements the remaining uses. It fails if any record on which this depends
 //! has changed, so concurrent requests cannot exceed the limit.
 
-use crate::Team;
+use super::Invites;
 use crate::accounts::{about_home, new_account};
 use crate::callers::{Caller, OPERATOR, Proof};
 use crate::passwords;
@@ -48,13 +48,13 @@ impl SignUp {
     }
 }
 
-impl Team {
+impl Invites {
     /// Checks that an invitation with this secret exists. It may be used up, because a repeated request must
     /// still get its first answer.
     ///
     /// # Errors
     /// `NotFound`, also for one that has ended; errors of the catalog.
-    pub fn check_invite(&self, secret: &str) -> Result<()> {
+    pub fn check(&self, secret: &str) -> Result<()> {
         self.invite_with(secret).map(drop)
     }
 
@@ -75,25 +75,26 @@ impl Team {
     /// # Errors
     /// `NotFound` if the user cannot join with the invitation; `Denied` for the operator, beyond 10,000
     /// members, and beyond 1,000 projects of the user; errors of the catalog.
-    pub fn accept_invite(&self, by: &Caller, secret: &str) -> Result<Prepared<Joined>> {
+    pub fn accept(&self, by: &Caller, secret: &str) -> Result<Prepared<Joined>> {
         if by.proof == Proof::Operator {
             let error = Error::denied("only users accept invitations");
             return Err(error.advise("name the server with --server, or use `larder project member add`"));
         }
         let invite = self.invite_with(secret)?;
         // Read first: a concurrent membership of the user changes this version, and causes a conflict.
-        let account = self.user(&by.user)?;
+        let account = self.records.user(&by.user)?;
         let Versioned { version, record: mut project } = self.open_project(&invite.record)?;
         let mut changes = RecordChanges::default();
         let role = invite.record.role;
-        let own = self.member(project.number, &by.user)?.filter(|own| includes(own.record.role, role));
+        let own =
+            self.records.member(project.number, &by.user)?.filter(|own| includes(own.record.role, role));
         let member = if let Some(own) = own {
             // Written again, because the commit that added it may not be durable yet.
             changes.put(&own.record, Precondition::Version(own.version));
             own.record
         } else {
             self.take_use(&mut changes, &invite)?;
-            let member = self.place(&mut changes, &mut project, &account, role)?;
+            let member = self.members.place(&mut changes, &mut project, &account, role)?;
             changes.put(&project, Precondition::Version(version));
             changes.note(joined(by, &member));
             member
@@ -113,11 +114,11 @@ impl Team {
         let Versioned { version, record: mut project } = self.open_project(&invite.record)?;
         let mut changes = RecordChanges::default();
         let quota_bytes = self.take_use(&mut changes, &invite)?;
-        self.check_chosen_name(&new.name)?;
+        self.accounts.check_chosen_name(&new.name)?;
         let hash = new.hash(self.random)?;
         let account = Account { quota_bytes, ..new_account(&new.name, ServerRole::User, hash) };
-        self.admit(&mut changes, &account, None)?;
-        let member = self.join(&mut changes, &mut project, &account.name, invite.record.role)?;
+        self.accounts.admit(&mut changes, &account, None)?;
+        let member = self.members.join(&mut changes, &mut project, &account.name, invite.record.role)?;
         changes.put(&project, Precondition::Version(version));
         let by = Caller { client: new.client.clone(), ..Caller::with_password(&account) };
         changes.note(about_home(&by, "user-added", &account.name));
@@ -130,7 +131,7 @@ impl Team {
     fn invite_with(&self, secret: &str) -> Result<Versioned<Invite>> {
         let key = Invite::key_of(secret).ok_or_else(unknown_invite)?;
         let found: Option<Versioned<Invite>> = self.records.find(&key)?;
-        found.filter(|invite| self.latest_now() < invite.record.expires).ok_or_else(unknown_invite)
+        found.filter(|invite| self.records.latest_now() < invite.record.expires).ok_or_else(unknown_invite)
     }
 
     /// Returns the project of an invitation, unless it is deleted.
@@ -151,10 +152,13 @@ impl Team {
         if invite.by == OPERATOR {
             return Ok(None);
         }
-        let maker = self.account(&invite.by)?.filter(|maker| maker.record.state == AccountState::Active);
+        let maker =
+            self.records.account(&invite.by)?.filter(|maker| maker.record.state == AccountState::Active);
         let maker = maker.ok_or_else(unknown_invite)?;
         let is_owner = |own: Versioned<Member>| own.record.role == Role::Owner;
-        if maker.record.is_active_admin() || self.member(invite.project, &invite.by)?.is_some_and(is_owner) {
+        if maker.record.is_active_admin()
+            || self.records.member(invite.project, &invite.by)?.is_some_and(is_owner)
+        {
             return Ok(Some(maker));
         }
         Err(unknown_invite())
@@ -164,7 +168,7 @@ impl Team {
     /// the role of the maker. Returns the quota for an account that signs up with this use.
     ///
     /// # Errors
-    /// `NotFound`, as for [`Team::maker_of`]; errors of the catalog.
+    /// `NotFound`, as for [`Invites::maker_of`]; errors of the catalog.
     fn take_use(&self, changes: &mut RecordChanges, seen: &Versioned<Invite>) -> Result<Option<u64>> {
         let Versioned { version, record: invite } = seen;
         let maker = self.maker_of(invite)?;

@@ -8,15 +8,19 @@ mod accepted;
 
 pub use accepted::{Joined, SignUp};
 
-use crate::access::{ProjectAction, permit};
-use crate::callers::{Caller, Proof};
+use crate::access::{Access, ProjectAction, permit};
+use crate::accounts::Accounts;
+use crate::callers::{Caller, Callers, Proof};
+use crate::members::Members;
 use crate::records::{
     Account, AuditEvent, Invite, Precondition, Prepared, Project, REMOVED_AT_ONCE, RecordChanges, RecordPage,
-    Token, UnknownFields, Versioned, of_project, unknown_project,
+    Records, Token, UnknownFields, Versioned, of_project, unknown_project,
 };
-use crate::{DAY_NS, Team, retry};
+use crate::{DAY_NS, ServiceParts, retry};
 use larder_core::{Error, ProjectNumber, Result, Role, Timestamp};
+use larder_drive::{Clock, Drive};
 use larder_store::catalog::{RecordCursor, RecordRange};
+use std::sync::Arc;
 
 /// The most invitations of a project.
 const INVITES_MAX: usize = 100;
@@ -38,23 +42,43 @@ pub struct NewInvite {
     pub uses: u32,
 }
 
-impl Team {
+/// The invitations to all projects.
+pub struct Invites {
+    records: Records,
+    home: Arc<Drive>,
+    clock: Clock,
+    random: fn(&mut [u8]),
+    callers: Arc<Callers>,
+    access: Arc<Access>,
+    members: Arc<Members>,
+    accounts: Arc<Accounts>,
+}
+
+impl Invites {
+    pub(crate) fn new(parts: &ServiceParts, members: &Arc<Members>, accounts: &Arc<Accounts>) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            clock: parts.clock.clone(),
+            random: parts.random,
+            callers: parts.callers.clone(),
+            access: parts.access.clone(),
+            members: members.clone(),
+            accounts: accounts.clone(),
+        })
+    }
+
     /// Prepares an invitation to a project. Returns it with its secret, which is not stored.
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project; `Denied` for a user who is not there, and if
     /// the project has 100 invitations; `Invalid` for an end or a number of uses out of bounds; errors of the
     /// catalog.
-    pub fn make_invite(
-        &self,
-        by: &Caller,
-        project: &str,
-        new: &NewInvite,
-    ) -> Result<Prepared<(Invite, String)>> {
-        let found = self.locate(by, project)?;
+    pub fn make(&self, by: &Caller, project: &str, new: &NewInvite) -> Result<Prepared<(Invite, String)>> {
+        let found = self.access.locate(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Manage)?;
         // A thief could sign up with it, and keep that account.
-        self.check_presence(by)?;
+        self.callers.check_presence(by)?;
         let expires = self.end_of(new.expires)?;
         if !(1..=USES_MAX).contains(&new.uses) {
             return Err(Error::invalid(format!("uses: expected a number from 1 to {USES_MAX}")));
@@ -62,10 +86,10 @@ impl Team {
         let mut changes = RecordChanges::default();
         if by.proof != Proof::Operator {
             // A user who is being removed must not leave an invitation behind.
-            changes.expect(&self.user(&by.user)?);
+            changes.expect(&self.records.user(&by.user)?);
         }
         // Read before the invitations, so that a concurrent new one causes a conflict.
-        let Versioned { version, record: project } = self.project(found.number)?;
+        let Versioned { version, record: project } = self.records.project(found.number)?;
         if project.purge_at.is_some() {
             return Err(unknown_project());
         }
@@ -93,7 +117,7 @@ impl Team {
 
     /// Returns when a new invitation ends.
     fn end_of(&self, asked: Option<Timestamp>) -> Result<Timestamp> {
-        let now = self.latest_now();
+        let now = self.records.latest_now();
         let after = |length_ns: i64| Timestamp(now.0.saturating_add(length_ns));
         let end = asked.unwrap_or_else(|| after(USUAL_NS));
         if end <= now || end > after(LONGEST_NS) {
@@ -121,19 +145,19 @@ impl Team {
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project; errors of the catalog.
-    pub fn invites(
+    pub fn list(
         &self,
         by: &Caller,
         project: &str,
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<Invite>> {
-        let found = self.locate(by, project)?;
+        let found = self.access.locate(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Manage)?;
         let range = of_project(found.number);
         let mut page: RecordPage<Invite> =
             self.records.list(Some(Invite::BY_PROJECT), range, after, limit)?;
-        let now = self.latest_now();
+        let now = self.records.latest_now();
         page.items.retain(|invite| !invite.is_spent(now));
         Ok(page)
     }
@@ -142,8 +166,8 @@ impl Team {
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project or invitation; errors of the catalog.
-    pub fn remove_invite(&self, by: &Caller, project: &str, id: &str) -> Result<()> {
-        let found = self.locate(by, project)?;
+    pub fn remove(&self, by: &Caller, project: &str, id: &str) -> Result<()> {
+        let found = self.access.locate(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Manage)?;
         retry(|| {
             let place = Invite::place_of(found.number, id);

@@ -4,6 +4,7 @@
 //! person. Users link their identities with the password. If the operator allows it, an equal e-mail address
 //! is enough.
 
+use super::LogIns;
 use super::sessions::SessionStart;
 use crate::accounts::{about_home, new_account};
 use crate::callers::{AccountStamp, Caller, Proof};
@@ -12,7 +13,7 @@ use crate::records::{
     Account, AccountState, BrowserSession, LinkedIdentity, Precondition, RecordChanges, RequestClient,
     ServerRole, Token, Versioned,
 };
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{Error, Result};
 use std::sync::Arc;
 
@@ -50,7 +51,7 @@ impl ConfirmedIdentity {
     }
 }
 
-impl Team {
+impl LogIns {
     /// Begins a session of the user to whom an identity is linked. Returns it with the secret of its cookie,
     /// which is not stored, or `None` if the identity has no user.
     ///
@@ -87,11 +88,11 @@ impl Team {
     pub fn link_identity(&self, by: &Caller, identity: &ConfirmedIdentity) -> Result<()> {
         by.must_send_password()?;
         retry(|| {
-            let account = self.user(&by.user)?;
+            let account = self.records.user(&by.user)?;
             by.check_account(&account.record)?;
             match self.user_with(identity)? {
                 None => self.add_identity(by, account, identity),
-                Some(other) if other.record.name == by.user => self.settle(),
+                Some(other) if other.record.name == by.user => self.records.settle(),
                 Some(_) => Err(is_taken()),
             }
         })
@@ -105,7 +106,7 @@ impl Team {
     pub fn unlink_identity(&self, by: &Caller, id: &str) -> Result<()> {
         by.must_send_password()?;
         retry(|| {
-            let Versioned { version, record: mut account } = self.user(&by.user)?;
+            let Versioned { version, record: mut account } = self.records.user(&by.user)?;
             by.check_account(&account)?;
             if account.identities.iter().all(|linked| linked.id != id) {
                 return Err(Error::not_found(format!("there is no linked log-in {id}")));
@@ -126,7 +127,7 @@ impl Team {
     /// catalog.
     pub fn sign_up_with(&self, identity: &ConfirmedIdentity, name: &str) -> Result<()> {
         retry(|| {
-            self.check_chosen_name(name)?;
+            self.accounts.check_chosen_name(name)?;
             if self.user_with(identity)?.is_some() {
                 return Err(is_taken());
             }
@@ -136,7 +137,7 @@ impl Team {
                 ..new_account(name, ServerRole::User, hash_of_none(self.random))
             };
             let mut changes = RecordChanges::default();
-            self.admit(&mut changes, &account, None)?;
+            self.accounts.admit(&mut changes, &account, None)?;
             changes.note(about_home(&identity.caller(&account), "user-added", name));
             self.records.commit(changes)
         })

@@ -4,8 +4,8 @@
 //! Each user has one link at most. It is in memory only, as the hash of its secret. Its session never counts
 //! as a present user: one link would otherwise lead to the next, and a photo of a screen to the account.
 
+use super::LogIns;
 use super::sessions::SessionStart;
-use crate::Team;
 use crate::callers::{Caller, PRESENCE};
 use crate::records::{BrowserSession, RecordChanges, RequestClient, Token};
 use larder_core::{Error, Result, Timestamp};
@@ -28,7 +28,7 @@ pub struct LogInLink {
 
 /// The last link of each user, by the name of the user.
 #[derive(Default)]
-pub(crate) struct LogInLinks(Mutex<HashMap<String, MadeLink>>);
+pub(super) struct LogInLinks(Mutex<HashMap<String, MadeLink>>);
 
 struct MadeLink {
     link: LogInLink,
@@ -37,22 +37,22 @@ struct MadeLink {
     maker: Caller,
 }
 
-impl Team {
+impl LogIns {
     /// Makes a log-in link for the caller's user, in place of the last one. Returns it with its secret.
     ///
     /// # Errors
     /// `Denied` unless the user is there; errors of the catalog.
     pub fn make_log_in_link(&self, by: &Caller) -> Result<(LogInLink, String)> {
-        self.check_presence(by)?;
-        by.check_account(&self.user(&by.user)?.record)?;
-        let now = self.latest_now();
+        self.callers.check_presence(by)?;
+        by.check_account(&self.records.user(&by.user)?.record)?;
+        let now = self.records.latest_now();
         let until = Timestamp(now.0.saturating_add(PRESENCE.as_nanos() as i64));
         let link = LogInLink { id: Token::new_id(self.random), until, is_used: false, client: None };
         let mut changes = RecordChanges::default();
         changes.note(by.event("log-in-link-made", &link.id));
         self.records.commit(changes)?;
         let (secret, key) = Token::secret(self.random);
-        let mut links = self.log_in_links.0.lock();
+        let mut links = self.links.0.lock();
         links.retain(|_, made| now < made.link.until);
         links.insert(by.user.clone(), MadeLink { link: link.clone(), key: Some(key), maker: by.clone() });
         Ok((link, secret))
@@ -63,8 +63,8 @@ impl Team {
     /// # Errors
     /// `NotFound` if it has ended or was replaced.
     pub fn log_in_link(&self, by: &Caller, id: &str) -> Result<LogInLink> {
-        let own = self.log_in_links.0.lock().get(&by.user).map(|made| made.link.clone());
-        own.filter(|link| link.id == id && self.latest_now() < link.until).ok_or_else(has_ended)
+        let own = self.links.0.lock().get(&by.user).map(|made| made.link.clone());
+        own.filter(|link| link.id == id && self.records.latest_now() < link.until).ok_or_else(has_ended)
     }
 
     /// Uses up the link of `user`, and begins a session for `client`. Returns it with the secret of its
@@ -79,14 +79,14 @@ impl Team {
         client: Option<Arc<RequestClient>>,
     ) -> Result<(BrowserSession, String)> {
         let key = Token::key_of(secret).ok_or_else(has_ended)?;
-        let now = self.latest_now();
+        let now = self.records.latest_now();
         let (id, maker) = {
-            let mut links = self.log_in_links.0.lock();
+            let mut links = self.links.0.lock();
             let made = links.get_mut(user).filter(|made| now < made.link.until).ok_or_else(has_ended)?;
             made.key.take_if(|own| *own == key).ok_or_else(has_ended)?;
             (made.link.id.clone(), made.maker.clone())
         };
-        if !self.confirm(&maker)? {
+        if !self.callers.confirm(&maker)? {
             return Err(has_ended());
         }
         // It ends with the passkey or the identity with which its maker has logged in.
@@ -97,7 +97,7 @@ impl Team {
             is_brief: false,
         };
         let begun = self.open_session(&Caller { client: client.clone(), ..maker }, &start)?;
-        if let Some(made) = self.log_in_links.0.lock().get_mut(user).filter(|made| made.link.id == id) {
+        if let Some(made) = self.links.0.lock().get_mut(user).filter(|made| made.link.id == id) {
             made.link.is_used = true;
             made.link.client = client;
         }

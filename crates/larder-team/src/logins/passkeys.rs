@@ -3,6 +3,7 @@
 //! An authenticator verifies its user, by a finger, a face or a PIN, so a passkey replaces both the password
 //! and the code. It also replaces the code alone, wherever one is sent beside the password.
 
+use super::LogIns;
 use super::sessions::SessionStart;
 use super::signatures::NewPasskey;
 use crate::callers::{AccountStamp, Caller, Proof};
@@ -10,8 +11,8 @@ use crate::records::{
     Account, AccountState, BrowserSession, Passkey, Precondition, Prepared, RecordChanges, RequestClient,
     Stored, Versioned,
 };
+use crate::retry;
 use crate::tokens::check_name;
-use crate::{Team, retry};
 use larder_core::{Error, Result};
 use passki::Passki;
 use std::sync::Arc;
@@ -19,14 +20,14 @@ use std::sync::Arc;
 /// The most passkeys of a user.
 const PASSKEYS_MAX: usize = 20;
 
-impl Team {
+impl LogIns {
     /// Returns the id under which authenticators keep the caller's user, in base64url. It does not reveal the
     /// name, because they give it out without a PIN. Source: W3C Web Authentication Level 3, § 14.6.1.
     ///
     /// # Errors
-    /// Errors of [`Team::sealer`].
+    /// Errors of [`crate::Team::sealer`].
     pub fn passkey_handle(&self, by: &Caller) -> Result<String> {
-        let sealed = self.sealer()?.seal_bytes("user of a passkey", by.user.as_bytes());
+        let sealed = self.seal_key.sealer()?.seal_bytes("user of a passkey", by.user.as_bytes());
         Ok(Passki::base64_encode(blake3::hash(&sealed).as_bytes()))
     }
 
@@ -36,9 +37,9 @@ impl Team {
     /// `Denied` unless the user is there, and for a user with 20 passkeys; `Invalid` for a bad name or
     /// passkey; `Exists` if it was added before; errors of the catalog.
     pub fn add_passkey(&self, by: &Caller, new: &NewPasskey) -> Result<Prepared<Passkey>> {
-        self.check_presence(by)?;
+        self.callers.check_presence(by)?;
         check_name(&new.name)?;
-        let Versioned { version, record: mut account } = self.user(&by.user)?;
+        let Versioned { version, record: mut account } = self.records.user(&by.user)?;
         by.check_account(&account)?;
         if account.passkeys.len() >= PASSKEYS_MAX {
             return Err(Error::denied(format!("{} has {PASSKEYS_MAX} passkeys: remove one first", by.user)));
@@ -60,7 +61,7 @@ impl Team {
     /// # Errors
     /// `NotFound` for an unknown user; `Corrupt` for a damaged record; errors of the catalog.
     pub fn passkeys(&self, by: &Caller) -> Result<Vec<Passkey>> {
-        let ids = self.user(&by.user)?.record.passkeys;
+        let ids = self.records.user(&by.user)?.record.passkeys;
         let found = ids.iter().filter_map(|id| self.records.find(id.as_bytes()).transpose());
         found.map(|kept| Ok(kept?.record)).collect()
     }
@@ -72,7 +73,7 @@ impl Team {
     pub fn rename_passkey(&self, by: &Caller, id: &str, name: &str) -> Result<Passkey> {
         check_name(name)?;
         retry(|| {
-            let Versioned { version, record } = self.own_passkey(&self.user(&by.user)?.record, id)?;
+            let Versioned { version, record } = self.own_passkey(&self.records.user(&by.user)?.record, id)?;
             let passkey = Passkey { name: name.to_owned(), ..record };
             let mut changes = RecordChanges::default();
             changes.put(&passkey, Precondition::Version(version));
@@ -87,9 +88,9 @@ impl Team {
     /// `Denied` unless the user is there, and for the last one while the password needs a passkey; `NotFound`
     /// if the user has none with this id; errors of the catalog.
     pub fn remove_passkey(&self, by: &Caller, id: &str) -> Result<()> {
-        self.check_presence(by)?;
+        self.callers.check_presence(by)?;
         retry(|| {
-            let Versioned { version, record: mut account } = self.user(&by.user)?;
+            let Versioned { version, record: mut account } = self.records.user(&by.user)?;
             by.check_account(&account)?;
             let passkey = self.own_passkey(&account, id)?;
             account.passkeys.retain(|own| own != id);
@@ -113,10 +114,10 @@ impl Team {
     pub fn set_passkey_need(&self, by: &Caller, is_needed: bool) -> Result<()> {
         by.must_send_password()?;
         retry(|| {
-            let Versioned { version, record: account } = self.user(&by.user)?;
+            let Versioned { version, record: account } = self.records.user(&by.user)?;
             by.check_account(&account)?;
             if account.needs_passkey == is_needed {
-                return self.settle();
+                return self.records.settle();
             }
             if is_needed && account.passkeys.is_empty() {
                 return Err(Error::denied("there is no passkey: add one first"));
@@ -143,7 +144,7 @@ impl Team {
         let (account, id) = retry(|| {
             let mut changes = RecordChanges::default();
             let passkey = self.take_signature(&mut changes, signature)?.ok_or_else(refused)?;
-            let account = self.account(&passkey.user)?.ok_or_else(refused)?.record;
+            let account = self.records.account(&passkey.user)?.ok_or_else(refused)?.record;
             if account.state != AccountState::Active || !account.passkeys.contains(&passkey.id) {
                 return Err(refused());
             }

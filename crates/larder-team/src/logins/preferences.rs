@@ -1,9 +1,10 @@
 //! The preferences of a user, such as the language: values that pages store, so that they are the same in
 //! all browsers. The server does not interpret them.
 
+use super::LogIns;
 use crate::callers::Caller;
 use crate::records::{Precondition, RecordChanges, Stored, Versioned};
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{Error, ErrorKind, Result};
 use larder_store::catalog::{RECORD_MAX_BYTES, RecordTable};
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ impl Stored for Preferences {
     }
 }
 
-impl Team {
+impl LogIns {
     /// Returns the preferences of the caller's user by their names.
     ///
     /// # Errors
@@ -56,7 +57,7 @@ impl Team {
         retry(|| {
             let mut changes = RecordChanges::default();
             // A later user with the same name must not inherit them.
-            changes.expect(&self.user(&by.user)?);
+            changes.expect(&self.records.user(&by.user)?);
             let found: Option<Versioned<Preferences>> = self.records.find(by.user.as_bytes())?;
             let over =
                 found.as_ref().map_or(Precondition::Absent, |kept| Precondition::Version(kept.version));

@@ -3,10 +3,11 @@
 //! The app and the server share a secret, so the server has to store it as it is. Each code is accepted once.
 //! Source: RFC 6238.
 
+use super::LogIns;
 use crate::callers::{AccountStamp, Caller, Proof};
 use crate::passwords::random_groups;
 use crate::records::{Account, Precondition, Prepared, RecordChanges, SecondFactor, Versioned};
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{Error, Result, Timestamp, percent};
 use totp_rs::{Builder, Secret, Totp};
 
@@ -28,13 +29,13 @@ pub struct TotpSecret {
     pub uri: String,
 }
 
-impl Team {
+impl LogIns {
     /// Returns true if the caller, who sent the right password, must send a code, too.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub fn needs_code(&self, caller: &Caller) -> Result<bool> {
-        let account = self.account(&caller.user)?;
+        let account = self.records.account(&caller.user)?;
         Ok(account.is_some_and(|kept| kept.record.has_second_factor()))
     }
 
@@ -47,7 +48,7 @@ impl Team {
     pub fn with_code(&self, caller: &Caller, code: &str) -> Result<Option<Caller>> {
         let letters = plain(code);
         retry(|| {
-            let seen = self.user(&caller.user)?;
+            let seen = self.records.user(&caller.user)?;
             let account = &seen.record;
             if caller.proof != Proof::Password(AccountStamp::of_password(account)) {
                 return Ok(None);
@@ -74,7 +75,7 @@ impl Team {
     }
 
     /// Makes a secret for the authenticator app of the caller's user. It is active only after the first code:
-    /// see [`Team::confirm_second_factor`].
+    /// see [`LogIns::confirm_second_factor`].
     ///
     /// # Errors
     /// `Denied` for a caller who did not send the password, and for one who has a second factor already;
@@ -86,7 +87,7 @@ impl Team {
         let secret = Secret::from(bytes).to_base32();
         let factor = SecondFactor { secret: secret.clone(), recovery: Vec::new(), is_on: false };
         retry(|| {
-            let Versioned { version, record: account } = self.user(&by.user)?;
+            let Versioned { version, record: account } = self.records.user(&by.user)?;
             by.check_account(&account)?;
             if account.has_totp() {
                 return Err(Error::denied("there is a second factor already: remove it first"));
@@ -108,7 +109,7 @@ impl Team {
     /// `Invalid` for a wrong code, and if no secret was made before; `Denied` for a token; errors of the
     /// catalog.
     pub fn confirm_second_factor(&self, by: &Caller, code: &str) -> Result<Prepared<Vec<String>>> {
-        let Versioned { version, record: account } = self.user(&by.user)?;
+        let Versioned { version, record: account } = self.records.user(&by.user)?;
         by.check_account(&account)?;
         let factor = account.second_factor.as_ref().filter(|factor| !factor.is_on);
         let factor = factor.ok_or_else(|| Error::invalid("there is no new secret: make one first"))?;
@@ -134,10 +135,10 @@ impl Team {
     pub fn end_second_factor(&self, by: &Caller) -> Result<()> {
         by.must_send_password()?;
         retry(|| {
-            let Versioned { version, record: account } = self.user(&by.user)?;
+            let Versioned { version, record: account } = self.records.user(&by.user)?;
             by.check_account(&account)?;
             if account.second_factor.is_none() {
-                return self.settle();
+                return self.records.settle();
             }
             let mut changes = RecordChanges::default();
             changes.put(&Account { second_factor: None, ..account }, Precondition::Version(version));

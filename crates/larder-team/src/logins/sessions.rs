@@ -5,11 +5,12 @@
 //! began is removed, and 30 days after its last use. A brief one, whose cookie a program keeps on its disk,
 //! ends after 10 minutes: the removal of a device does not end it.
 
+use super::LogIns;
 use crate::callers::{Caller, PRESENCE, Proof};
 use crate::records::{
     BrowserSession, LastUse, Precondition, RecordChanges, Scopes, Stored, Token, UnknownFields, Versioned,
 };
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{Error, Result, Timestamp};
 use larder_store::Durability;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
@@ -40,7 +41,7 @@ pub(super) struct SessionStart {
     pub(super) is_brief: bool,
 }
 
-impl Team {
+impl LogIns {
     /// Begins a session of a caller who sent the password. Returns it with the secret of its cookie, which is
     /// not stored. The secret is always new, which prevents session fixation.
     ///
@@ -55,7 +56,7 @@ impl Team {
     /// Does the same for a session that ends after [`PRESENCE`], even if it is used.
     ///
     /// # Errors
-    /// Same as [`Team::begin_session`].
+    /// Same as [`LogIns::begin_session`].
     pub fn begin_brief_session(&self, by: &Caller) -> Result<(BrowserSession, String)> {
         by.must_send_password()?;
         self.open_session(by, &SessionStart { is_brief: true, ..SessionStart::default() })
@@ -68,7 +69,7 @@ impl Team {
     pub(super) fn open_session(&self, by: &Caller, start: &SessionStart) -> Result<(BrowserSession, String)> {
         let is_brief = start.is_brief;
         retry(|| {
-            let account = self.user(&by.user)?.record;
+            let account = self.records.user(&by.user)?.record;
             by.check_account(&account)?;
             let (secret, key) = Token::secret(self.random);
             let session = BrowserSession {
@@ -80,7 +81,7 @@ impl Team {
                 passkey: start.passkey.clone(),
                 is_from_link: start.link.is_some(),
                 made: self.clock.now(),
-                until: if is_brief { self.end_of_presence() } else { self.end_without_use() },
+                until: if is_brief { self.end_of_presence() } else { self.callers.end_without_use() },
                 is_brief,
                 other: UnknownFields::new(),
             };
@@ -105,8 +106,8 @@ impl Team {
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub fn session_caller(&self, secret: &str) -> Result<Option<Caller>> {
         let Some(key) = Token::key_of(secret) else { return Ok(None) };
-        let Some(session) = self.live_session(&key)? else { return Ok(None) };
-        let Some(identity) = self.identity(&session.user)? else { return Ok(None) };
+        let Some(session) = self.callers.live_session(&key)? else { return Ok(None) };
+        let Some(identity) = self.callers.identity(&session.user)? else { return Ok(None) };
         Ok(Some(Caller {
             user: session.user.clone(),
             server_role: identity.server_role,
@@ -122,8 +123,8 @@ impl Team {
     /// # Errors
     /// `NotFound` for an unknown user; `Corrupt` for a damaged record; errors of the catalog.
     pub fn sessions(&self, by: &Caller) -> Result<Vec<ListedSession>> {
-        let account = self.user(&by.user)?.record;
-        let now = self.latest_now();
+        let account = self.records.user(&by.user)?.record;
+        let now = self.records.latest_now();
         let own = self.own_sessions(&by.user)?.into_iter();
         let live = own.filter(|session| session.belongs_to(&account) && now < session.until);
         let listed = live.map(|session| {
@@ -184,7 +185,7 @@ impl Team {
 
     /// Returns when a brief session ends that begins now.
     fn end_of_presence(&self) -> Timestamp {
-        Timestamp(self.latest_now().0.saturating_add(PRESENCE.as_nanos() as i64))
+        Timestamp(self.records.latest_now().0.saturating_add(PRESENCE.as_nanos() as i64))
     }
 
     /// Returns the sessions of `user`, the oldest first, also those that have ended.

@@ -4,7 +4,7 @@
 //! Strangers can request challenges, so none is stored: a challenge is the sealed time at which it was
 //! issued. A passkey remembers that of the last one that it has answered, and so answers none twice.
 
-use crate::Team;
+use super::LogIns;
 use crate::records::{Passkey, Precondition, RecordChanges, UnknownFields, Versioned};
 use larder_core::{Error, Result, Timestamp, hex};
 use passki::UserVerificationRequirement::Required;
@@ -35,16 +35,16 @@ pub struct NewPasskey {
     pub attestation: String,
 }
 
-impl Team {
+impl LogIns {
     /// Returns a challenge for a passkey, in base64url. It is valid for five minutes.
     ///
     /// # Errors
-    /// Errors of [`Team::sealer`].
+    /// Errors of [`crate::Team::sealer`].
     pub fn passkey_challenge(&self) -> Result<String> {
         let mut plain = [0; 24];
         (self.random)(&mut plain);
         plain[..8].copy_from_slice(&self.clock.now().0.to_be_bytes());
-        Ok(self.sealer()?.seal(CHALLENGE, &plain))
+        Ok(self.seal_key.sealer()?.seal(CHALLENGE, &plain))
     }
 
     /// Checks a new passkey of `user`, and returns its record. Its origin is that of the user's page.
@@ -119,7 +119,7 @@ impl Team {
 
     /// Returns the bytes of a challenge and when it was issued, unless it is too old or not of this server.
     fn opened_challenge(&self, text: &str) -> Result<Option<(Vec<u8>, Timestamp)>> {
-        let plain = self.sealer()?.open(CHALLENGE, text);
+        let plain = self.seal_key.sealer()?.open(CHALLENGE, text);
         let issued = plain.and_then(|plain| plain.first_chunk().copied()).map(i64::from_be_bytes);
         let now = self.clock.now().0;
         let issued = issued.filter(|issued| (0..CHALLENGE_NS).contains(&now.saturating_sub(*issued)));

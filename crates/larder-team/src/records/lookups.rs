@@ -1,7 +1,6 @@
 //! Finds single records that several services need. It checks no permission.
 
-use super::{Account, AccountState, LastUse, Member, Project, Token, Transfer, Versioned};
-use crate::Team;
+use super::{Account, AccountState, LastUse, Member, Project, Records, Token, Transfer, Versioned};
 use larder_core::{Error, ProjectNumber, Result};
 use larder_policy::transfer::TransferState;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
@@ -9,7 +8,7 @@ use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
 /// Maximum length of a name, in bytes.
 pub(crate) const USER_NAME_MAX_BYTES: usize = 64;
 
-impl Team {
+impl Records {
     /// Returns the account of a user.
     ///
     /// # Errors
@@ -24,7 +23,7 @@ impl Team {
         if name.is_empty() || name.len() > USER_NAME_MAX_BYTES {
             return Ok(None);
         }
-        self.records.find(name.as_bytes())
+        self.find(name.as_bytes())
     }
 
     /// Returns the account of a user who is being removed. Returns `None` once the removal has ended, even if
@@ -41,7 +40,7 @@ impl Team {
     /// # Errors
     /// `NotFound`; `Corrupt` for a damaged record; errors of the catalog.
     pub(crate) fn project(&self, number: ProjectNumber) -> Result<Versioned<Project>> {
-        self.records.find(&Project::key_of(number))?.ok_or_else(unknown_project)
+        self.find(&Project::key_of(number))?.ok_or_else(unknown_project)
     }
 
     /// Returns the record of a member.
@@ -49,7 +48,7 @@ impl Team {
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub(crate) fn member(&self, project: ProjectNumber, user: &str) -> Result<Option<Versioned<Member>>> {
-        self.records.find(&Member::key_of(project, user))
+        self.find(&Member::key_of(project, user))
     }
 
     /// Returns the memberships of `user` from the catalog, and not from the cache. A commit that depends on
@@ -58,7 +57,7 @@ impl Team {
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub(crate) fn memberships(&self, user: &str) -> Result<Vec<Versioned<Member>>> {
-        self.records.all(Some(Member::BY_USER), &RecordRange::Is(user.as_bytes().to_vec()))
+        self.all(Some(Member::BY_USER), &RecordRange::Is(user.as_bytes().to_vec()))
     }
 
     /// Returns true if there is a token with this id.
@@ -66,7 +65,7 @@ impl Team {
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub(crate) fn has_token(&self, id: &[u8]) -> Result<bool> {
-        Ok(self.records.find_in::<Token>(Some(Token::BY_ID), id)?.is_some())
+        Ok(self.find_in::<Token>(Some(Token::BY_ID), id)?.is_some())
     }
 
     /// Returns the last use of a token, or `None` if it was never used.
@@ -74,12 +73,12 @@ impl Team {
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub fn last_use(&self, token: &Token) -> Result<Option<LastUse>> {
-        Ok(self.records.find(&token.key)?.map(|kept| kept.record))
+        Ok(self.find(&token.key)?.map(|kept| kept.record))
     }
 
     /// Returns a transfer, also after its expiry, when the next sweep will remove it or let it fail.
     pub(crate) fn stored_transfer(&self, key: &[u8]) -> Result<Option<Versioned<Transfer>>> {
-        self.records.find_in(None, key)
+        self.find_in(None, key)
     }
 
     /// Returns the open transfers of a project that are not paused: up to [`RECORDS_PAGE_MAX`] that move, and
@@ -90,7 +89,7 @@ impl Team {
             let range = RecordRange::StartsWith(Transfer::of_project(project, Some(state)));
             let index = Some(Transfer::BY_STATE);
             // Includes expired transfers: a report of progress before the next sweep renews them.
-            let (found, _) = self.records.page::<Transfer>(index, range, None, RECORDS_PAGE_MAX)?;
+            let (found, _) = self.page::<Transfer>(index, range, None, RECORDS_PAGE_MAX)?;
             open.extend(found.into_iter().map(|kept| kept.record));
         }
         Ok(open)

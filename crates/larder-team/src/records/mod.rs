@@ -42,10 +42,11 @@ pub use transfer::{LoggedTransferEvent, Transfer};
 pub(crate) use upload::{Piece, Receipt};
 pub use upload::{Upload, UploadState, UploadedFile};
 
+use crate::TeamParts;
 use audit_budget::AuditBudget;
 use changed_transfers::ChangedTransfers;
 use larder_core::{Error, Head, ProjectNumber, Result, Timestamp, hex};
-use larder_drive::Drive;
+use larder_drive::{Clock, Drive};
 use larder_store::catalog::{
     RECORD_EXPECTS_MAX, RECORDS_PAGE_MAX, RecordCursor, RecordRange, RecordScan, RecordTable, RecordVersion,
     VersionedRecord, paged,
@@ -84,7 +85,7 @@ pub trait Stored: Serialize + DeserializeOwned {
         Vec::new()
     }
 
-    /// Returns the expiry of the record. [`Team::sweep`](crate::Team::sweep) removes it some time later.
+    /// Returns the expiry of the record. [`crate::Team::sweep`] removes it some time later.
     fn expires(&self) -> Option<Timestamp> {
         None
     }
@@ -129,6 +130,7 @@ pub struct Records {
     catalog: Arc<dyn Catalog>,
     /// The source of the time.
     home: Arc<Drive>,
+    clock: Clock,
     random: fn(&mut [u8]),
     /// How long events of the audit log are kept, in nanoseconds.
     audit_ns: i64,
@@ -163,16 +165,13 @@ impl<T> Prepared<T> {
 }
 
 impl Records {
-    pub(crate) fn new(
-        catalog: Arc<dyn Catalog>,
-        home: Arc<Drive>,
-        random: fn(&mut [u8]),
-        audit_ns: i64,
-    ) -> Self {
+    pub(crate) fn new(catalog: Arc<dyn Catalog>, parts: &TeamParts, audit_ns: i64) -> Self {
+        let TeamParts { home, clock, random, .. } = parts.clone();
         let access_news = watch::Sender::default();
         let audit_budget = Arc::default();
         let transfers = Arc::default();
-        Self { catalog, home, random, audit_ns, audit_budget, access: Arc::default(), access_news, transfers }
+        let access = Arc::default();
+        Self { catalog, home, clock, random, audit_ns, audit_budget, access, access_news, transfers }
     }
 
     /// Returns the records in the catalog of a project. Access must not depend on them.

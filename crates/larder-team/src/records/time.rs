@@ -1,9 +1,9 @@
 //! The times by which records end, and the wait until they are durable.
 
-use crate::Team;
+use super::Records;
 use larder_core::{Result, Timestamp};
 
-impl Team {
+impl Records {
     /// Waits until all earlier commits are durable. An answer that relies on the commit of another request
     /// needs that: the other one may still wait for the disk, after its client has lost the connection.
     ///

@@ -10,14 +10,17 @@ pub use runs::{ClaimedRun, RunClaim, RunReport};
 
 use crate::callers::{Caller, SERVER};
 use crate::records::{
-    FolderPair, Precondition, Prepared, REMOVED_AT_ONCE, RecordChanges, RecordPage, Schedule, ScheduledRun,
-    ScheduledTask, ServerTask, Token, TokenKind, UnknownFields, Versioned,
+    FolderPair, Precondition, Prepared, REMOVED_AT_ONCE, RecordChanges, RecordPage, Records, Schedule,
+    ScheduledRun, ScheduledTask, ServerTask, Token, TokenKind, UnknownFields, Versioned,
 };
-use crate::{Team, retry};
+use crate::tokens::Tokens;
+use crate::{ServiceParts, retry};
 use jiff::tz::TimeZone;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
+use larder_drive::{Clock, Drive};
 use larder_policy::schedule::Timing;
 use larder_store::catalog::{RecordCursor, RecordRange};
+use std::sync::Arc;
 
 /// The most schedules of a user, and of the server.
 const SCHEDULES_MAX: u64 = 100;
@@ -37,14 +40,33 @@ pub struct NewSchedule {
     pub time_zone: String,
 }
 
-impl Team {
+/// The schedules of devices and of the server, with their runs.
+pub struct Schedules {
+    records: Records,
+    home: Arc<Drive>,
+    clock: Clock,
+    random: fn(&mut [u8]),
+    tokens: Arc<Tokens>,
+}
+
+impl Schedules {
+    pub(crate) fn new(parts: &ServiceParts, tokens: &Arc<Tokens>) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            clock: parts.clock.clone(),
+            random: parts.random,
+            tokens: tokens.clone(),
+        })
+    }
+
     /// Prepares a schedule: of the user of `by`, or of the server.
     ///
     /// # Errors
     /// `Invalid` for an unknown time zone, a bad path, and a task of the server without a time; `NotFound`
     /// for a device that the user does not have; `Denied` for a task of the server if `by` is not an admin,
     /// and if there are 100 schedules; errors of the catalog.
-    pub fn make_schedule(&self, by: &Caller, new: &NewSchedule) -> Result<Prepared<Schedule>> {
+    pub fn make(&self, by: &Caller, new: &NewSchedule) -> Result<Prepared<Schedule>> {
         let NewSchedule { task, timing, time_zone } = new.clone();
         let zone = TimeZone::get(&time_zone).ok().filter(|zone| !zone.is_unknown());
         let zone = zone.and_then(|zone| zone.iana_name().map(str::to_owned)).ok_or_else(|| {
@@ -56,7 +78,7 @@ impl Team {
                 check_paths(folders)?;
                 // Expected, so that no schedule is made for a device or a user who is being removed.
                 changes.expect(&self.own_device(by, &folders.device)?);
-                changes.expect(&self.user(&by.user)?);
+                changes.expect(&self.records.user(&by.user)?);
                 by.user.clone()
             }
             ScheduledTask::Server(_) => {
@@ -94,7 +116,7 @@ impl Team {
     }
 
     fn own_device(&self, by: &Caller, id: &str) -> Result<Versioned<Token>> {
-        let device = self.token(by, id)?;
+        let device = self.tokens.find(by, id)?;
         let is_own = device.record.user == by.user && device.record.kind == TokenKind::Device;
         is_own.then_some(device).ok_or_else(|| Error::not_found(format!("you have no device {id}")))
     }
@@ -104,7 +126,7 @@ impl Team {
     /// # Errors
     /// `Denied` for the server's schedules if `by` is not an admin; `Corrupt` for a damaged record; errors of
     /// the catalog.
-    pub fn schedules(
+    pub fn list(
         &self,
         by: &Caller,
         of_server: bool,
@@ -130,11 +152,11 @@ impl Team {
     ///
     /// # Errors
     /// `NotFound` for an unknown schedule, and for one of another user; errors of the catalog.
-    pub fn switch_schedule(&self, by: &Caller, id: &str, is_enabled: bool) -> Result<Schedule> {
+    pub fn switch(&self, by: &Caller, id: &str, is_enabled: bool) -> Result<Schedule> {
         retry(|| {
             let Versioned { version, record: schedule } = self.schedule(by, id)?;
             if schedule.is_enabled == is_enabled {
-                return self.settle().map(|()| schedule);
+                return self.records.settle().map(|()| schedule);
             }
             let event = if is_enabled { "schedule-enabled" } else { "schedule-disabled" };
             let mut changes = RecordChanges::default();
@@ -155,8 +177,8 @@ impl Team {
     /// schedule is running.
     ///
     /// # Errors
-    /// Errors of [`Team::switch_schedule`]; `Denied` for a disabled one.
-    pub fn hurry_schedule(&self, by: &Caller, id: &str) -> Result<Prepared<Schedule>> {
+    /// Errors of [`Schedules::switch`]; `Denied` for a disabled one.
+    pub fn hurry(&self, by: &Caller, id: &str) -> Result<Prepared<Schedule>> {
         let Versioned { version, record: mut schedule } = self.schedule(by, id)?;
         if !schedule.is_enabled {
             return Err(Error::denied(format!("schedule {id} is disabled: enable it first")));
@@ -174,8 +196,8 @@ impl Team {
     /// Removes a schedule, which also cancels its run.
     ///
     /// # Errors
-    /// `NotFound`, as for [`Team::switch_schedule`]; errors of the catalog.
-    pub fn remove_schedule(&self, by: &Caller, id: &str) -> Result<()> {
+    /// `NotFound`, as for [`Schedules::switch`]; errors of the catalog.
+    pub fn remove(&self, by: &Caller, id: &str) -> Result<()> {
         retry(|| {
             let schedule = self.schedule(by, id)?;
             let mut changes = RecordChanges::default();
@@ -217,14 +239,14 @@ impl Team {
     }
 
     /// Computes the next runs again, and removes the schedules of devices that were removed. Call it after
-    /// the clock was set back. [`Team::sweep`] does the same.
+    /// the clock was set back. [`crate::Team::sweep`] does the same.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn renew_schedules(&self) -> Result<()> {
+    pub fn renew_all(&self) -> Result<()> {
         self.records.each(|kept: Versioned<Schedule>| {
             let is_usable = match kept.record.task.device() {
-                Some(device) => self.has_token(device.as_bytes())?,
+                Some(device) => self.records.has_token(device.as_bytes())?,
                 None => true,
             };
             let done = if is_usable {

@@ -4,13 +4,13 @@
 //! runners, and is tried again if its runner dies. Missed runs are merged into one: a device that slept for a
 //! week runs once.
 
-use super::SET_BACK_NS;
+use super::{SET_BACK_NS, Schedules};
 use crate::callers::{Caller, SERVER};
 use crate::records::{
     AuditEvent, LastRun, Precondition, RecordChanges, RunOutcome, Schedule, ScheduledRun, Token, TokenKind,
     Versioned,
 };
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{Error, Result, Timestamp};
 use larder_policy::retry::delay;
 use larder_policy::schedule::Timing;
@@ -65,7 +65,7 @@ pub struct RunReport {
     pub may_retry: bool,
 }
 
-impl Team {
+impl Schedules {
     /// Claims the next run that is due: for the calling device, or for the server itself if `by` is `None`.
     /// It reads only the first entries of an index, however many schedules there are.
     ///
@@ -120,7 +120,7 @@ impl Team {
     ///
     /// # Errors
     /// `NotFound` if the runner has to stop: the run was cancelled, took too long, or has another runner;
-    /// errors of [`Team::claim_run`].
+    /// errors of [`Schedules::claim_run`].
     pub fn report_run(&self, by: Option<&Caller>, id: &str, report: &RunReport) -> Result<()> {
         let device = runner(by)?;
         let outcome = report.outcome.shortened();

@@ -1,9 +1,9 @@
 //! Changes what a share link allows. Its secret, and what it opens, stay the same.
 
-use super::{about, check_kind, received};
+use super::{ShareLinks, about, check_kind, received};
 use crate::callers::Caller;
 use crate::records::{Precondition, RecordChanges, ShareKind, ShareLink};
-use crate::{Team, passwords, retry};
+use crate::{passwords, retry};
 use larder_core::{Result, Timestamp};
 
 /// Changes of a share link. `None` leaves a setting as it is, and `Some(None)` removes it.
@@ -21,13 +21,13 @@ pub struct ShareChange {
     pub files: Option<u64>,
 }
 
-impl Team {
+impl ShareLinks {
     /// Changes a share link. Members change their own links, and owners all.
     ///
     /// # Errors
     /// Errors of [`permit`](crate::permit); `NotFound` for an unknown project or link; `Invalid` as for
-    /// [`Team::make_share`]; errors of the store.
-    pub fn change_share(&self, by: &Caller, project: &str, id: &str, change: &ShareChange) -> Result<()> {
+    /// [`ShareLinks::make`]; errors of the store.
+    pub fn change(&self, by: &Caller, project: &str, id: &str, change: &ShareChange) -> Result<()> {
         let ShareChange { kind, expires, password, downloads, files } = change;
         let hashed = |password: &Option<String>| {
             password.as_deref().map(|password| passwords::hash(password, self.random)).transpose()
@@ -37,7 +37,7 @@ impl Team {
             let seen = self.own_share(by, project, id)?;
             let kind = kind.unwrap_or(seen.record.kind);
             if kind != seen.record.kind {
-                let drive = self.drive(seen.record.project)?;
+                let drive = self.drives.open(seen.record.project)?;
                 let node = drive.node(seen.record.node)?;
                 check_kind(node.kind, kind, &drive.path_of(node.id)?)?;
             }

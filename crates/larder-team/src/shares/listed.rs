@@ -1,7 +1,6 @@
 //! Lists share links: those of a project, and those that a user has made in all projects.
 
-use super::context_of;
-use crate::Team;
+use super::{ShareLinks, context_of};
 use crate::access::{ProjectAction, permit};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, Member, RecordPage, ShareLink, Versioned, of_project};
@@ -28,34 +27,34 @@ pub struct ListedShare {
     pub visits: Option<LinkVisits>,
 }
 
-impl Team {
+impl ShareLinks {
     /// Returns a page of the share links of a project, by maker, without those that have expired. A page with
     /// long paths is shorter than `limit`.
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project; errors of the store.
-    pub fn shares(
+    pub fn list(
         &self,
         by: &Caller,
         project: &str,
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<ListedShare>> {
-        let entered = self.enter(by, project, ProjectAction::Share)?;
+        let entered = self.access.enter(by, project, ProjectAction::Share)?;
         self.shares_in(by, &of_project(entered.number), after, limit)
     }
 
-    /// Returns a page of the links that the caller has made in all projects, as [`Team::shares`] does.
+    /// Returns a page of the links that the caller has made in all projects, as [`ShareLinks::list`] does.
     ///
     /// # Errors
     /// `Denied` for a token that may not share files; errors of the store.
-    pub fn own_shares(
+    pub fn list_own(
         &self,
         by: &Caller,
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<ListedShare>> {
-        let page = self.in_projects(by, after, limit, |project, after, limit| {
+        let page = self.access.in_projects(by, after, limit, |project, after, limit| {
             // The links of a viewer open nothing.
             if project.role == Role::Viewer {
                 return Ok(RecordPage { items: Vec::new(), next: None });
@@ -71,9 +70,9 @@ impl Team {
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project or link; errors of the store.
-    pub fn share(&self, by: &Caller, project: &str, id: &str) -> Result<ListedShare> {
+    pub fn find(&self, by: &Caller, project: &str, id: &str) -> Result<ListedShare> {
         let link = self.own_share(by, project, id)?;
-        self.listed_share(by, link.record)
+        self.listed(by, link.record)
     }
 
     fn shares_in(
@@ -102,7 +101,7 @@ impl Team {
         let mut listed = Vec::with_capacity(links.len());
         let mut bytes = 0;
         for link in links {
-            let share = self.listed_share(by, link)?;
+            let share = self.listed(by, link)?;
             let names = share.path.iter().flat_map(DrivePath::names);
             bytes += names.map(|name| name.as_bytes().len() + 1).sum::<usize>();
             listed.push(share);
@@ -117,18 +116,18 @@ impl Team {
     ///
     /// # Errors
     /// Errors of the store.
-    pub fn listed_share(&self, by: &Caller, link: ShareLink) -> Result<ListedShare> {
-        let drive = self.drive(link.project)?;
+    pub fn listed(&self, by: &Caller, link: ShareLink) -> Result<ListedShare> {
+        let drive = self.drives.open(link.project)?;
         let path = existing(drive.path_of(link.node))?;
         let node = existing(drive.node(link.node))?;
         let sealed = link.sealed.as_deref().filter(|_| link.by == by.user);
         let opened = match sealed {
-            Some(sealed) => self.sealer()?.open(&context_of(&link.id), sealed),
+            Some(sealed) => self.seal_key.sealer()?.open(&context_of(&link.id), sealed),
             None => None,
         };
         let visits: Option<Versioned<LinkVisits>> = self.records.find(&link.key)?;
         Ok(ListedShare {
-            project: self.project(link.project)?.record.id,
+            project: self.records.project(link.project)?.record.id,
             path,
             is_folder: node.is_some_and(|node| node.is_folder()),
             secret: opened.and_then(|secret| String::from_utf8(secret).ok()),

@@ -14,15 +14,19 @@ pub use changed::ShareChange;
 pub use listed::ListedShare;
 pub use opened::OpenShare;
 
-use crate::access::{ProjectAction, permit};
-use crate::callers::Caller;
+use crate::access::{Access, ProjectAction, permit};
+use crate::callers::{Caller, Callers, TokenUses};
+use crate::cursor::SealKey;
+use crate::drives::Drives;
 use crate::records::{
-    AuditEvent, LinkVisits, Member, Precondition, Prepared, REMOVED_AT_ONCE, RecordChanges, ShareKind,
-    ShareLink, Stored, Token, UnknownFields, Versioned, of_project, unknown_project,
+    AuditEvent, LinkVisits, Member, Precondition, Prepared, REMOVED_AT_ONCE, RecordChanges, Records,
+    ShareKind, ShareLink, Stored, Token, UnknownFields, Versioned, of_project, unknown_project,
 };
-use crate::{Team, passwords, retry};
+use crate::{ServiceParts, passwords, retry};
 use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
+use larder_drive::{Clock, Drive, KeyedLocks};
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
+use std::sync::Arc;
 
 /// The most share links of a project.
 const SHARES_MAX: u64 = 1000;
@@ -44,27 +48,53 @@ pub struct NewShare {
     pub files: Option<u64>,
 }
 
-impl Team {
+/// The share links of all projects.
+pub struct ShareLinks {
+    records: Records,
+    home: Arc<Drive>,
+    clock: Clock,
+    random: fn(&mut [u8]),
+    seal_key: Arc<SealKey>,
+    callers: Arc<Callers>,
+    drives: Arc<Drives>,
+    access: Arc<Access>,
+    /// When the visits of clients were counted.
+    visits: TokenUses,
+    /// Lets one file at a time arrive by a link.
+    arrivals: KeyedLocks,
+}
+
+impl ShareLinks {
+    pub(crate) fn new(parts: &ServiceParts) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            clock: parts.clock.clone(),
+            random: parts.random,
+            seal_key: parts.seal_key.clone(),
+            callers: parts.callers.clone(),
+            drives: parts.drives.clone(),
+            access: parts.access.clone(),
+            visits: TokenUses::default(),
+            arrivals: KeyedLocks::default(),
+        })
+    }
+
     /// Prepares a share link. Returns it with its secret, which only its maker can read again.
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project or path; `Invalid` for an end in the past, a
     /// bad password, uploads to a file, and a number of downloads or files that allows nothing; `Denied` if
     /// the project has 1,000 links; errors of the store.
-    pub fn make_share(
-        &self,
-        by: &Caller,
-        project: &str,
-        new: &NewShare,
-    ) -> Result<Prepared<(ShareLink, String)>> {
+    pub fn make(&self, by: &Caller, project: &str, new: &NewShare) -> Result<Prepared<(ShareLink, String)>> {
         let NewShare { path, kind, expires, password, downloads, files } = new;
-        let entered = self.enter(by, project, ProjectAction::Share)?;
+        let entered = self.access.enter(by, project, ProjectAction::Share)?;
         let node = entered.drive.resolve(path)?;
         check_kind(node.kind, *kind, path)?;
         self.check_limits(*kind, *expires, *downloads, *files)?;
         // The commit expects both records: if the member leaves meanwhile, it fails, and no link remains.
-        let account = self.user(&by.user)?;
-        let member = self.member(entered.number, &by.user)?.ok_or_else(unknown_project)?;
+        let account = self.records.user(&by.user)?;
+        let member = self.records.member(entered.number, &by.user)?.ok_or_else(unknown_project)?;
         // Expired links do not count towards the limit. The sweep reports errors.
         let _ = self.end_expired_shares();
         let guard = self.records.guard(&guard_of(entered.number))?;
@@ -77,7 +107,7 @@ impl Team {
         let id = Token::new_id(self.random);
         let link = ShareLink {
             key,
-            sealed: Some(self.sealer()?.seal(&context_of(&id), secret.as_bytes())),
+            sealed: Some(self.seal_key.sealer()?.seal(&context_of(&id), secret.as_bytes())),
             id,
             project: entered.number,
             node: node.id,
@@ -103,7 +133,7 @@ impl Team {
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project or link; errors of the catalog.
-    pub fn remove_share(&self, by: &Caller, project: &str, id: &str) -> Result<()> {
+    pub fn remove(&self, by: &Caller, project: &str, id: &str) -> Result<()> {
         retry(|| {
             let link = self.own_share(by, project, id)?;
             let mut changes = RecordChanges::default();
@@ -117,7 +147,7 @@ impl Team {
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project or link; errors of the catalog.
     fn own_share(&self, by: &Caller, project: &str, id: &str) -> Result<Versioned<ShareLink>> {
-        let found = self.locate(by, project)?;
+        let found = self.access.locate(by, project)?;
         permit(by, found.number, found.role, ProjectAction::Share)?;
         let link: Option<Versioned<ShareLink>> =
             self.records.find_in(Some(ShareLink::BY_ID), id.as_bytes())?;

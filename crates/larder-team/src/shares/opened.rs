@@ -1,11 +1,12 @@
 //! Finds the target of a share link, checks its password, and counts its downloads. Long requests ask again
 //! and again whether the link still opens, because it ends when its maker may no longer share files.
 
+use super::ShareLinks;
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::passwords::is_right;
 use crate::records::{LinkVisits, Precondition, RecordChanges, ShareLink, Versioned};
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{Error, Name, Node, NodeId, Result};
 use larder_drive::{Drive, is_in_tree, is_purged};
 use larder_store::Durability;
@@ -25,13 +26,13 @@ pub struct OpenShare {
     pub is_full: bool,
 }
 
-impl Team {
+impl ShareLinks {
     /// Returns the link with this secret. Reads a few records, and never waits for a project.
     ///
     /// # Errors
     /// `NotFound` for an unknown link, for one that has ended, and for one whose maker may not share files of
     /// the project any more. Errors of the catalog.
-    pub fn share_link(&self, secret: &str) -> Result<ShareLink> {
+    pub fn with_secret(&self, secret: &str) -> Result<ShareLink> {
         let key = ShareLink::key_of(secret).ok_or_else(unknown_link)?;
         self.live_share(&key)?.ok_or_else(unknown_link)
     }
@@ -40,8 +41,8 @@ impl Team {
     ///
     /// # Errors
     /// `NotFound` if the target was deleted; errors of the store.
-    pub fn open_share(&self, link: &ShareLink) -> Result<OpenShare> {
-        let drive = self.drive(link.project)?;
+    pub fn open(&self, link: &ShareLink) -> Result<OpenShare> {
+        let drive = self.drives.open(link.project)?;
         if !is_in_tree(drive.catalog(), link.node)? {
             return Err(unknown_link());
         }
@@ -51,7 +52,7 @@ impl Team {
             return Err(unknown_link());
         }
         let name = if node.id == NodeId::ROOT {
-            Some(Name::new(self.project(link.project)?.record.name)?)
+            Some(Name::new(self.records.project(link.project)?.record.name)?)
         } else if node.name.is_some() {
             node.name.clone()
         } else {
@@ -72,26 +73,26 @@ impl Team {
     fn live_share(&self, key: &[u8]) -> Result<Option<ShareLink>> {
         let found: Option<Versioned<ShareLink>> = self.records.find(key)?;
         let Some(Versioned { record: link, .. }) = found else { return Ok(None) };
-        if link.expires.is_some_and(|end| end <= self.latest_now()) {
+        if link.expires.is_some_and(|end| end <= self.records.latest_now()) {
             return Ok(None);
         }
         let maker = Caller::operator(&link.by);
-        let is_active = self.identity(&link.by)?.is_some();
-        Ok((is_active && self.permits(&maker, link.project, ProjectAction::Share)?).then_some(link))
+        let is_active = self.callers.identity(&link.by)?.is_some();
+        Ok((is_active && self.access.permits(&maker, link.project, ProjectAction::Share)?).then_some(link))
     }
 
     /// Returns true if the link has no password, or this one. Comparing takes as long as for a log-in.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record.
-    pub fn is_share_password(&self, link: &ShareLink, password: &str) -> Result<bool> {
+    pub fn is_password(&self, link: &ShareLink, password: &str) -> Result<bool> {
         link.hash.as_deref().map_or(Ok(true), |hash| is_right(password, hash))
     }
 
     /// Counts a visit from `client`: once a minute, so that a reload is none. A failure is only logged.
     pub fn note_visit(&self, link: &ShareLink, client: IpAddr) {
         let visitor = [&link.key[..], client.to_string().as_bytes()].concat();
-        if !self.token_uses.claim(&visitor, self.clock.monotonic()) {
+        if !self.visits.claim(&visitor, self.clock.monotonic()) {
             return;
         }
         let counted = retry(|| {

@@ -3,7 +3,7 @@
 //! The link is in the catalog of the server, but the number of its files is in the catalog of the project. So
 //! one commit can add a file and count it.
 
-use crate::Team;
+use super::ShareLinks;
 use crate::records::{GuardRecord, RecordChanges, ShareLink, Stored};
 use larder_core::{Error, Name, Result};
 use larder_drive::{Actor, Drive, SealedUpload, WriteTarget};
@@ -12,7 +12,7 @@ use larder_store::Durability;
 /// How many files a link takes by default.
 pub(super) const FILES_MAX: u64 = 10_000;
 
-impl Team {
+impl ShareLinks {
     /// Publishes a file that has come by a link, as [`SealedUpload::publish_beside`] does, and
     /// counts it. Returns its name.
     ///
@@ -26,9 +26,9 @@ impl Team {
         actor: &Actor,
         mut target: WriteTarget,
     ) -> Result<Name> {
-        let records = self.records.of_project(self.drive(link.project)?.catalog_of_records());
+        let records = self.records.of_project(self.drives.open(link.project)?.catalog_of_records());
         // One file at a time: concurrent commits would conflict on the counter.
-        let _lock = self.publications.lock(&link.id)?;
+        let _lock = self.arrivals.lock(&link.id)?;
         let got = records.guard(&number_of(link))?;
         let max = files_max(link);
         if got.record.count >= max {
@@ -56,7 +56,7 @@ impl Team {
             return;
         }
         let forget = || {
-            let records = self.records.of_project(self.drive(link.project)?.catalog_of_records());
+            let records = self.records.of_project(self.drives.open(link.project)?.catalog_of_records());
             let mut changes = RecordChanges::default();
             changes.forget(GuardRecord::TABLE, number_of(link).into_bytes());
             records.apply(changes, Durability::Process)

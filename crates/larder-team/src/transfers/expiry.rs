@@ -1,15 +1,15 @@
 //! Fails expired transfers, and removes old ones, and those of a removed user or project. `sweeps` and
 //! `removal` call this. A transfer that has failed here stays for a week, like any other that has ended.
 
+use super::Transfers;
 use super::request::{count_of, remove_with_log};
-use crate::Team;
 use crate::records::{REMOVED_AT_ONCE, RecordChanges, Transfer, Versioned};
 use larder_core::{ProjectNumber, Result};
 use larder_policy::transfer::TransferInput;
 use larder_store::Durability;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
 
-impl Team {
+impl Transfers {
     /// Fails open transfers that have expired, and removes old ones, up to [`RECORDS_PAGE_MAX`] of them.
     ///
     /// # Errors

@@ -10,23 +10,25 @@ mod report;
 mod request;
 mod sources;
 
-pub(crate) use progress::RunningTransfers;
 pub use progress::TransferNews;
 pub use report::TransferReport;
 pub use request::NewTransfer;
 
 use crate::access::ProjectHandle;
 use crate::callers::Caller;
+use crate::holders::Holders;
 use crate::records::{
-    LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Stored, Transfer, Versioned,
+    LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Records, Stored, Transfer, Versioned,
 };
-use crate::{DAY_NS, Team, retry};
+use crate::{DAY_NS, ServiceParts, retry};
 use larder_core::{Error, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_policy::Tick;
 use larder_policy::transfer::{Parties, TransferEvent, TransferInput, TransferSource, TransferState};
 use larder_store::Durability;
 use larder_store::catalog::{RecordCursor, RecordRange};
+use progress::RunningTransfers;
+use std::sync::Arc;
 
 /// How long a transfer stays open after its last change.
 const OPEN_NS: i64 = 7 * DAY_NS;
@@ -68,12 +70,34 @@ impl Transfer {
     }
 }
 
-impl Team {
+/// The transfers of all projects.
+pub struct Transfers {
+    records: Records,
+    home: Arc<Drive>,
+    clock: Clock,
+    random: fn(&mut [u8]),
+    holders: Arc<Holders>,
+    /// Their progress.
+    running: RunningTransfers,
+}
+
+impl Transfers {
+    pub(crate) fn new(parts: &ServiceParts) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            clock: parts.clock.clone(),
+            random: parts.random,
+            holders: parts.holders.clone(),
+            running: RunningTransfers::default(),
+        })
+    }
+
     /// Returns a transfer in the project that the caller has entered.
     ///
     /// # Errors
     /// `NotFound` for an unknown transfer, and for one that the caller may not see; errors of the catalog.
-    pub fn transfer(&self, by: &Caller, entered: &ProjectHandle, id: &str) -> Result<TransferStatus> {
+    pub fn status(&self, by: &Caller, entered: &ProjectHandle, id: &str) -> Result<TransferStatus> {
         self.seen_transfer(by, entered, id).map(|kept| self.transfer_status(kept.record))
     }
 
@@ -82,7 +106,7 @@ impl Team {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn transfers(
+    pub fn list(
         &self,
         by: &Caller,
         filter: &TransferFilter<'_>,
@@ -110,12 +134,12 @@ impl Team {
         Ok(RecordPage { items: items.collect(), next })
     }
 
-    /// Returns a page of the event log of a transfer, oldest first. Get the transfer from [`Team::transfer`],
-    /// which checks that the caller may see it.
+    /// Returns a page of the event log of a transfer, oldest first. Get the transfer from
+    /// [`Transfers::status`], which checks that the caller may see it.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn transfer_events(
+    pub fn events(
         &self,
         transfer: &Transfer,
         after: Option<&RecordCursor>,
@@ -127,9 +151,9 @@ impl Team {
     /// Applies a command or a report of a caller to a transfer, and returns the transfer.
     ///
     /// # Errors
-    /// Errors of [`Team::transfer`]; `Denied` if the caller may not do that; `Conflict` for a command to a
+    /// Errors of [`Transfers::status`]; `Denied` if the caller may not do that; `Conflict` for a command to a
     /// transfer that has ended.
-    pub fn change_transfer(
+    pub fn change(
         &self,
         by: &Caller,
         entered: &ProjectHandle,
@@ -162,8 +186,8 @@ impl Team {
     ///
     /// # Errors
     /// `Conflict` for a command to a transfer that has ended; errors of the catalog.
-    pub fn note_transfer(&self, key: &[u8], input: &TransferInput) -> Result<()> {
-        retry(|| match self.stored_transfer(key)? {
+    pub fn note(&self, key: &[u8], input: &TransferInput) -> Result<()> {
+        retry(|| match self.records.stored_transfer(key)? {
             Some(kept) => Ok(self.advance_transfer(kept, input.clone())?.map(drop)),
             None => Ok(Ok(())),
         })?
@@ -172,7 +196,7 @@ impl Team {
     /// Returns a transfer that the caller may see.
     fn seen_transfer(&self, by: &Caller, entered: &ProjectHandle, id: &str) -> Result<Versioned<Transfer>> {
         let found = match Transfer::key_of(id) {
-            Some(key) => self.stored_transfer(&key)?,
+            Some(key) => self.records.stored_transfer(&key)?,
             None => None,
         };
         let is_seen = |transfer: &Transfer| {
@@ -300,9 +324,9 @@ impl Team {
     /// Returns the expiry of a transfer that changes now.
     fn transfer_end(&self, transfer: &Transfer) -> Timestamp {
         if transfer.file.state().has_ended() {
-            return self.end_after(KEPT_NS);
+            return self.records.end_after(KEPT_NS);
         }
-        let end = self.end_after(OPEN_NS);
+        let end = self.records.end_after(OPEN_NS);
         transfer.ends.map_or(end, |ends| ends.min(end))
     }
 }

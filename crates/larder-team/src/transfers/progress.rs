@@ -1,7 +1,6 @@
 //! The latest progress and the speed of transfers, in memory. Reports both to subscribers.
 
-use super::TransferStatus;
-use crate::Team;
+use super::{TransferStatus, Transfers};
 use crate::records::Transfer;
 use larder_core::ProjectNumber;
 use larder_policy::Tick;
@@ -44,7 +43,7 @@ type Topic = (ProjectNumber, Option<String>);
 
 /// The transfers that move, and their subscribers.
 #[derive(Default)]
-pub(crate) struct RunningTransfers {
+pub(super) struct RunningTransfers {
     meters: Mutex<HashMap<Vec<u8>, TransferMeter>>,
     /// The subscribers by topic, so that progress wakes only those of this transfer.
     followers: Mutex<HashMap<Topic, broadcast::Sender<Arc<TransferNews>>>>,
@@ -96,11 +95,11 @@ impl RunningTransfers {
     }
 }
 
-impl Team {
+impl Transfers {
     /// Subscribes to the events of the transfers in a project, or only of those that `user` has requested
     /// there. The caller has to check permissions. Progress comes at most four times a second for each
     /// transfer.
-    pub fn follow_transfers(
+    pub fn follow(
         &self,
         project: ProjectNumber,
         user: Option<&str>,

@@ -1,7 +1,7 @@
 //! Compares what a receiver has with the file that was requested. It changes nothing: its caller passes the
-//! result to `Team::change_transfer`.
+//! result to `Transfers::change`.
 
-use crate::Team;
+use super::Transfers;
 use crate::access::ProjectHandle;
 use crate::callers::Caller;
 use crate::records::Transfer;
@@ -24,13 +24,14 @@ pub struct TransferReport<'a> {
     pub hash: Option<&'a str>,
 }
 
-impl Team {
+impl Transfers {
     /// Returns why a receiver does not have what was requested, or `None` if nothing is known against it. The
     /// hash of a whole file is compared with that of the content at the server. If the server does not know
     /// that yet, this computes it for some seconds.
     ///
     /// # Errors
-    /// `Unavailable` if that takes longer: the same report can be sent again. Errors of [`Team::transfer`].
+    /// `Unavailable` if that takes longer: the same report can be sent again. Errors of
+    /// [`Transfers::status`].
     pub fn fault_of(
         &self,
         by: &Caller,

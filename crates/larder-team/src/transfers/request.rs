@@ -2,8 +2,7 @@
 
 use super::report::blake3_for;
 use super::sources::devices_with;
-use super::{EVENTS_MAX, TransferStatus, has_come};
-use crate::Team;
+use super::{EVENTS_MAX, TransferStatus, Transfers, has_come};
 use crate::access::ProjectHandle;
 use crate::callers::Caller;
 use crate::records::{
@@ -36,9 +35,9 @@ pub struct NewTransfer {
     pub ends: Option<Timestamp>,
 }
 
-impl Team {
+impl Transfers {
     /// Describes the transfer of a file in the project that the caller has entered, for
-    /// [`Team::request_transfer`].
+    /// [`Transfers::request`].
     ///
     /// # Errors
     /// `IsADirectory` for a folder; `Invalid` for anything else that is not a file; `Conflict` if the file
@@ -86,12 +85,12 @@ impl Team {
 
     /// Prepares to store a new transfer. If the same device has an open transfer of the same content, because
     /// it was interrupted, prepares to renew, resume and return that. Once it is committed,
-    /// [`Team::report_request`] reports it.
+    /// [`Transfers::report_request`] reports it.
     ///
     /// # Errors
     /// `NotFound` if the user was removed; `RateLimited` for a user with too many transfers that move; errors
     /// of the catalog.
-    pub fn request_transfer(&self, new: &Transfer) -> Result<Prepared<TransferStatus>> {
+    pub fn request(&self, new: &Transfer) -> Result<Prepared<TransferStatus>> {
         let mut transfer = new.clone();
         let mut changes = RecordChanges::default();
         if let Some(Versioned { version, record: earlier }) = self.earlier_transfer(&transfer)? {
@@ -108,7 +107,7 @@ impl Team {
         } else {
             // The commit expects this record: if the user is removed meanwhile, it fails, and no transfer
             // remains.
-            changes.expect(&self.user(&transfer.user)?);
+            changes.expect(&self.records.user(&transfer.user)?);
             let count = self.records.guard(&count_of(&transfer.user))?;
             if count.record.count < TRANSFERS_MAX {
                 changes.count(&count, count.record.count + 1);

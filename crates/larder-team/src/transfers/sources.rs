@@ -1,8 +1,8 @@
 //! The sources of transfers: the server, or the devices that have the file. Devices come and go, so their
 //! connections are looked up each time, in memory.
 
+use super::Transfers;
 use super::report::requested_content;
-use crate::Team;
 use crate::records::Transfer;
 use larder_core::{Node, ProjectNumber, Result};
 use larder_drive::Drive;
@@ -28,7 +28,7 @@ pub(super) fn devices_with(drive: &Drive, file: &Node) -> Result<Vec<String>> {
     Ok(devices)
 }
 
-impl Team {
+impl Transfers {
     /// Updates in a transfer which of its source devices can be reached now.
     pub(super) fn look_for_holders(&self, transfer: &mut Transfer) {
         for device in &transfer.holders {
@@ -76,9 +76,9 @@ impl Team {
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub fn note_holder(&self, project: ProjectNumber, device: &str) -> Result<()> {
-        let open = self.open_transfers(project)?;
+        let open = self.records.open_transfers(project)?;
         for transfer in open.iter().filter(|open| open.holders.iter().any(|id| id == device)) {
-            self.note_transfer(&transfer.key, &self.presence(project, device))?;
+            self.note(&transfer.key, &self.presence(project, device))?;
         }
         Ok(())
     }

@@ -5,8 +5,7 @@
 //! Others wait until they are resumed, and beyond a larger limit the oldest of them make room for new ones.
 //! `quota_room` does the same for the quota of a project.
 
-use super::{PIECES_MAX, UploadStatus, count_of, not_a_part, place, reserved_in};
-use crate::Team;
+use super::{PIECES_MAX, UploadStatus, Uploads, count_of, not_a_part, place, reserved_in};
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
@@ -43,7 +42,7 @@ pub enum Pieces {
     Equal(Option<u64>),
     /// In pieces of any size, one after the other.
     InOrder,
-    /// In numbered pieces of any size, in any order: see [`Team::start_numbered`].
+    /// In numbered pieces of any size, in any order: see [`Uploads::start_numbered`].
     Numbered,
 }
 
@@ -70,11 +69,11 @@ pub struct NewUpload {
     pub device: Option<String>,
     /// Text that is stored for the door, and returned with the upload: at most 4 KiB.
     pub metadata: Option<String>,
-    /// True for a part of a later file: see [`Team::concatenate`].
+    /// True for a part of a later file: see [`Uploads::concatenate`].
     pub is_part: bool,
 }
 
-impl Team {
+impl Uploads {
     /// Prepares an upload. If the caller's user has an open one of the same file from the same device, which
     /// its hash or time proves, returns that, with a new end and the new `if_version`.
     ///
@@ -83,17 +82,17 @@ impl Team {
     /// `TooLarge`; `RateLimited` if the user has too many active uploads; `QuotaExceeded` if the file does
     /// not fit beside the active uploads of the project; `Conflict` if others have made room for it, so that
     /// the next attempt succeeds: see [`retry`](crate::retry); errors of the store.
-    pub fn start_upload(&self, by: &Caller, new: NewUpload) -> Result<Prepared<Upload>> {
+    pub fn start(&self, by: &Caller, new: NewUpload) -> Result<Prepared<Upload>> {
         self.prepare_upload(by, new, &[])
     }
 
     /// Prepares a file that consists of parts, which were uploaded before to the same project.
-    /// [`Team::finish_upload`] publishes it, and ends them. `size_bytes`, `pieces` and `is_part` of `new` are
+    /// [`Uploads::finish`] publishes it, and ends them. `size_bytes`, `pieces` and `is_part` of `new` are
     /// ignored. A repeated call returns the same upload.
     ///
     /// # Errors
     /// `Invalid` for none or more than 50 parts, and for one that is incomplete, or not a part of this
-    /// project; errors of [`Team::start_upload`].
+    /// project; errors of [`Uploads::start`].
     pub fn concatenate(&self, by: &Caller, new: NewUpload, parts: &[String]) -> Result<Prepared<Upload>> {
         if parts.is_empty() || parts.len() > PARTS_MAX {
             return Err(Error::invalid(format!("expected 1 to {PARTS_MAX} parts, got {}", parts.len())));
@@ -104,7 +103,7 @@ impl Team {
 
     /// Prepares an upload with pieces of its own, or one that consists of `parts`.
     fn prepare_upload(&self, by: &Caller, new: NewUpload, parts: &[String]) -> Result<Prepared<Upload>> {
-        let entered = self.enter(by, &new.project, ProjectAction::Write)?;
+        let entered = self.access.enter(by, &new.project, ProjectAction::Write)?;
         let mut upload = self.new_record(by, entered.number, new)?;
         upload.parts = parts.to_vec();
         let mut changes = RecordChanges::default();
@@ -123,8 +122,8 @@ impl Team {
             upload.size_bytes = upload.size_bytes.saturating_add(part_bytes);
         }
         // The commit expects both records: if the user leaves meanwhile, it fails, and no upload remains.
-        let account = self.user(&by.user)?;
-        let member = self.member(entered.number, &by.user)?.ok_or_else(unknown_project)?;
+        let account = self.records.user(&by.user)?;
+        let member = self.records.member(entered.number, &by.user)?.ok_or_else(unknown_project)?;
         changes.expect(&account);
         changes.expect(&member);
         let open = self.make_room_for_upload(&by.user, parts)?;
@@ -181,7 +180,7 @@ impl Team {
         let min_bytes = size_bytes.div_ceil(PIECES_MAX).max(1);
         match pieces {
             Pieces::InOrder | Pieces::Numbered => Ok(0),
-            Pieces::Equal(None) => Ok(self.uploads.piece_bytes.max(min_bytes)),
+            Pieces::Equal(None) => Ok(self.settings.piece_bytes.max(min_bytes)),
             Pieces::Equal(Some(bytes)) if bytes >= min_bytes => Ok(bytes),
             Pieces::Equal(Some(_)) => {
                 Err(Error::invalid(format!("pieces of this file must have at least {min_bytes} bytes")))
@@ -203,7 +202,7 @@ impl Team {
     /// `RateLimited` if too many are active; errors of the store.
     fn make_room_for_upload(&self, user: &str, parts: &[String]) -> Result<Versioned<GuardRecord>> {
         // The parts of a file may take all places.
-        let active_max = self.uploads.per_user * if parts.is_empty() { 1 } else { 2 };
+        let active_max = self.settings.per_user * if parts.is_empty() { 1 } else { 2 };
         loop {
             // Read before the uploads, so that another new one causes a conflict.
             let open = self.records.guard(&count_of(user))?;
@@ -218,7 +217,7 @@ impl Team {
             if let Some(example) = active.first().filter(|_| active.len() as u64 >= active_max) {
                 return Err(too_many(user, active.len(), example));
             }
-            let is_full = open.record.count >= self.uploads.per_user * OPEN_FOR_ACTIVE;
+            let is_full = open.record.count >= self.settings.per_user * OPEN_FOR_ACTIVE;
             let is_needed =
                 |id: &String| parts.contains(id) || active.iter().any(|joined| joined.parts.contains(id));
             let oldest = others.iter().find(|upload| !is_needed(&upload.id()));
@@ -237,7 +236,7 @@ impl Team {
 
     /// Returns the size of a complete part of a file in `project`.
     fn size_of_part(&self, by: &Caller, id: &str, project: ProjectNumber) -> Result<u64> {
-        let status = self.upload(by, id)?;
+        let status = self.status(by, id)?;
         let UploadStatus { upload, received_bytes } = &status;
         let is_part = upload.is_part && upload.is_open() && upload.project == project;
         if is_part && status.is_complete() { Ok(*received_bytes) } else { Err(not_a_part(id)) }

@@ -19,21 +19,22 @@ pub(crate) use file_hasher::FileHasher;
 pub use numbered::NumberedPiece;
 pub use publication::UploadDestination;
 pub use writer::PieceWriter;
-pub(crate) use writer::Writers;
 
-use crate::access::ProjectAction;
-use crate::callers::Caller;
+use crate::access::{Access, ProjectAction};
+use crate::callers::{Caller, Callers};
+use crate::drives::Drives;
 use crate::records::{
     Piece, Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadState, UploadedFile,
     Versioned, unknown_project,
 };
-use crate::{DAY_NS, Team, retry};
+use crate::{DAY_NS, ServiceParts, retry};
 use larder_core::{DrivePath, Error, ErrorKind, Location, ProjectNumber, Result, Timestamp};
-use larder_drive::Drive;
+use larder_drive::{Drive, KeyedLocks};
 use larder_store::Durability;
 use larder_store::catalog::{RecordCursor, RecordRange, RecordVersion};
 use std::ops::Range;
 use std::sync::Arc;
+use writer::Writers;
 
 /// The most pieces of an upload.
 const PIECES_MAX: u64 = 1_000_000;
@@ -131,13 +132,42 @@ impl UploadSession {
     }
 }
 
-impl Team {
+/// The uploads that can be resumed.
+pub struct Uploads {
+    records: Records,
+    home: Arc<Drive>,
+    random: fn(&mut [u8]),
+    callers: Arc<Callers>,
+    drives: Arc<Drives>,
+    access: Arc<Access>,
+    settings: UploadSettings,
+    /// The pieces that are being received.
+    writers: Writers,
+    /// Lets one request at a time publish an upload.
+    publications: KeyedLocks,
+}
+
+impl Uploads {
+    pub(crate) fn new(parts: &ServiceParts, settings: UploadSettings) -> Arc<Self> {
+        Arc::new(Self {
+            records: parts.records.clone(),
+            home: parts.home.clone(),
+            random: parts.random,
+            callers: parts.callers.clone(),
+            drives: parts.drives.clone(),
+            access: parts.access.clone(),
+            settings,
+            writers: Writers::default(),
+            publications: KeyedLocks::default(),
+        })
+    }
+
     /// Returns an upload of the caller's user.
     ///
     /// # Errors
     /// `NotFound` for an unknown upload, for one of another user, and if the user left the project; `Denied`
     /// if the caller may not write there any more; errors of the store.
-    pub fn upload(&self, by: &Caller, id: &str) -> Result<UploadStatus> {
+    pub fn status(&self, by: &Caller, id: &str) -> Result<UploadStatus> {
         let session = self.session(by, id)?;
         // The program may have ended right after the publication.
         if session.unrecorded().is_some() { self.record_publication(session) } else { Ok(session.status()) }
@@ -148,7 +178,7 @@ impl Team {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the store.
-    pub fn open_uploads(
+    pub fn list_open(
         &self,
         by: &Caller,
         after: Option<&RecordCursor>,
@@ -159,7 +189,7 @@ impl Team {
         let mut items = Vec::new();
         let is_listed = |upload: &&Upload| upload.is_open() && !self.records.has_expired(Some(upload.until));
         for upload in found.items.iter().filter(is_listed) {
-            match self.upload(by, &upload.id()) {
+            match self.status(by, &upload.id()) {
                 Ok(status) if status.upload.is_open() => items.push(status),
                 Ok(_) => {}
                 // It has just ended, or the caller may not write to its project.
@@ -179,7 +209,7 @@ impl Team {
         if !upload.is_open() || !upload.parts.is_empty() || upload.is_numbered {
             return Ok(missing);
         }
-        let records = self.records.of_project(self.drive(upload.project)?.catalog_of_records());
+        let records = self.records.of_project(self.drives.open(upload.project)?.catalog_of_records());
         let mut end = 0;
         each_piece(&records, &upload.key, |piece| {
             let offset = piece.offset();
@@ -205,15 +235,10 @@ impl Team {
     /// the version that the upload expects. Changes nothing once the file is published.
     ///
     /// # Errors
-    /// `NotFound` and `Denied`, as for [`Team::upload`]; errors of the store.
-    pub fn extend_upload(
-        &self,
-        by: &Caller,
-        id: &str,
-        if_version: Option<Option<u64>>,
-    ) -> Result<UploadStatus> {
+    /// `NotFound` and `Denied`, as for [`Uploads::status`]; errors of the store.
+    pub fn extend(&self, by: &Caller, id: &str, if_version: Option<Option<u64>>) -> Result<UploadStatus> {
         retry(|| {
-            let status = self.upload(by, id)?;
+            let status = self.status(by, id)?;
             let Versioned { version, record: upload } = self.own_upload(by, id)?;
             if !upload.is_open() {
                 return Ok(status);
@@ -230,7 +255,7 @@ impl Team {
     /// Returns an upload with the present time as its last use, and with the end that follows from it.
     fn used_now(&self, upload: Upload) -> Upload {
         let used = self.home.known_now();
-        let kept_ns = i64::from(self.uploads.kept_days).saturating_mul(DAY_NS);
+        let kept_ns = i64::from(self.settings.kept_days).saturating_mul(DAY_NS);
         Upload { used, until: Timestamp(used.0.saturating_add(kept_ns)), ..upload }
     }
 
@@ -253,7 +278,7 @@ impl Team {
 
     /// Returns an upload with its project, if the caller may still write there.
     fn session(&self, by: &Caller, id: &str) -> Result<UploadSession> {
-        if !self.confirm(by)? {
+        if !self.callers.confirm(by)? {
             return Err(Error::denied("this user or this device has lost access"));
         }
         let Upload { key, project, .. } = self.own_upload(by, id)?.record;
@@ -292,9 +317,9 @@ impl Team {
 
     /// Returns the drive of a project in use if the caller may write there.
     fn writable_drive(&self, by: &Caller, project: ProjectNumber) -> Result<Arc<Drive>> {
-        let active = self.own_projects(&by.user)?.active;
+        let active = self.access.own_projects(&by.user)?.active;
         let own = active.iter().find(|own| own.number == project).ok_or_else(unknown_project)?;
-        Ok(self.enter(by, &own.id, ProjectAction::Write)?.drive)
+        Ok(self.access.enter(by, &own.id, ProjectAction::Write)?.drive)
     }
 }
 

@@ -3,13 +3,13 @@
 //!
 //! So the caller publishes the joined content itself, and then ends the upload.
 
-use super::{PieceWriter, UploadSession, UploadStatus, each_piece, place};
+use super::{PieceWriter, UploadSession, UploadStatus, Uploads, each_piece, place};
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
     Piece, Precondition, Receipt, RecordChanges, Stored, Upload, UploadState, UploadedFile, Versioned,
 };
-use crate::{DAY_NS, NewUpload, Pieces, Team, retry};
+use crate::{DAY_NS, NewUpload, Pieces, retry};
 use larder_core::{Error, ErrorKind, Head, Result, Role};
 use larder_drive::{Drive, SealedUpload};
 use larder_store::Durability;
@@ -28,13 +28,13 @@ pub struct NumberedPiece {
     pub size_bytes: u64,
 }
 
-impl Team {
+impl Uploads {
     /// Starts an upload in numbered pieces, which its user finds by `name`. `project` is the project of the
     /// file, or `None` if it is not known yet: then any project with room for `size_bytes` keeps the pieces.
     /// `size_bytes` is 0 if the size is not known yet.
     ///
     /// # Errors
-    /// `Denied` for a user who may write nowhere; errors of [`Team::start_upload`].
+    /// `Denied` for a user who may write nowhere; errors of [`Uploads::start`].
     pub fn start_numbered(
         &self,
         by: &Caller,
@@ -55,13 +55,13 @@ impl Team {
                 metadata: Some(name.to_owned()),
                 is_part: true,
             };
-            retry(|| self.start_upload(by, new.clone())?.commit())
+            retry(|| self.start(by, new.clone())?.commit())
         };
         if let Some(project) = project {
             return start(project);
         }
         let mut refusal = Error::denied("this user may not write in any project");
-        for own in self.visible_projects(by)?.iter().filter(|own| own.role != Role::Viewer) {
+        for own in self.access.visible_projects(by)?.iter().filter(|own| own.role != Role::Viewer) {
             match start(&own.id) {
                 Err(error) if error.kind() == ErrorKind::QuotaExceeded => refusal = error,
                 started => return started,
@@ -73,20 +73,20 @@ impl Team {
     /// Returns the open upload in numbered pieces that the caller's user has called `name`.
     ///
     /// # Errors
-    /// `NotFound`; errors of [`Team::upload`].
+    /// `NotFound`; errors of [`Uploads::status`].
     pub fn numbered(&self, by: &Caller, name: &str) -> Result<UploadStatus> {
         let purpose = Upload::purpose_of_numbered(&by.user, name);
         let found: Option<Versioned<Upload>> = self.records.find_in(Some(Upload::BY_PURPOSE), &purpose)?;
         let Some(Versioned { record: upload, .. }) = &found else {
             return Err(Error::not_found(format!("there is no upload {name}")));
         };
-        self.upload(by, &upload.id())
+        self.status(by, &upload.id())
     }
 
     /// Returns the pieces that have arrived, in the order of their numbers, at most 10,000.
     ///
     /// # Errors
-    /// `NotFound` and `Denied`, as for [`Team::upload`]; errors of the store.
+    /// `NotFound` and `Denied`, as for [`Uploads::status`]; errors of the store.
     pub fn numbered_pieces(&self, by: &Caller, id: &str) -> Result<Vec<NumberedPiece>> {
         let session = self.session(by, id)?;
         let mut pieces = Vec::new();
@@ -97,12 +97,18 @@ impl Team {
         Ok(pieces)
     }
 
-    /// Begins to receive the piece `number`, as [`Team::begin_piece`] does, if the quota has room for it.
+    /// Begins to receive the piece `number`, as [`Uploads::begin_piece`] does, if the quota has room for it.
     /// `size_bytes` is 0 if its size is not known yet.
     ///
     /// # Errors
-    /// `QuotaExceeded`; errors of [`Team::begin_piece`].
-    pub fn begin_numbered(&self, by: &Caller, id: &str, number: u64, size_bytes: u64) -> Result<PieceWriter> {
+    /// `QuotaExceeded`; errors of [`Uploads::begin_piece`].
+    pub fn begin_numbered(
+        self: &Arc<Self>,
+        by: &Caller,
+        id: &str,
+        number: u64,
+        size_bytes: u64,
+    ) -> Result<PieceWriter> {
         let UploadSession { upload, receipt, drive, records } = self.session(by, id)?;
         let replaced: Option<Versioned<Piece>> = records.find(&Piece::key_of(&upload.key, number))?;
         let replaced_bytes = replaced.map_or(0, |kept| kept.record.head.size_bytes);
@@ -116,7 +122,7 @@ impl Team {
     /// Removes a piece that has arrived.
     ///
     /// # Errors
-    /// `NotFound` if there is none with this number; errors of [`Team::upload`].
+    /// `NotFound` if there is none with this number; errors of [`Uploads::status`].
     pub fn forget_numbered(&self, by: &Caller, id: &str, number: u64) -> Result<()> {
         retry(|| {
             let UploadSession { upload, receipt, records, .. } = self.changing_session(by, id)?;
@@ -137,7 +143,7 @@ impl Team {
     ///
     /// # Errors
     /// `Invalid` if they do not have `size_bytes` together; `Conflict` if pieces arrive or are removed
-    /// meanwhile; errors of [`Team::upload`].
+    /// meanwhile; errors of [`Uploads::status`].
     pub fn join_numbered(
         &self,
         by: &Caller,
@@ -170,7 +176,7 @@ impl Team {
     ///
     /// # Errors
     /// `NotFound` for an unknown upload, and if the file has another path by now: then the upload ends
-    /// without a report. Errors of [`Team::enter`] and of the store.
+    /// without a report. Errors of [`crate::Access::enter`] and of the store.
     pub fn end_numbered(&self, by: &Caller, id: &str, names: &[String]) -> Result<()> {
         let upload = self.own_upload(by, id)?.record;
         let reported = self.report_numbered(by, &upload, names);
@@ -182,7 +188,7 @@ impl Team {
     fn report_numbered(&self, by: &Caller, upload: &Upload, names: &[String]) -> Result<()> {
         let missing = || Error::invalid("expected the names of a project and of a file");
         let (project, path) = names.split_first().ok_or_else(missing)?;
-        let entered = self.enter(by, project, ProjectAction::Write)?;
+        let entered = self.access.enter(by, project, ProjectAction::Write)?;
         let path = path.join("/");
         let (folder, name) = place(&entered.drive, &path)?;
         let node = entered.drive.lookup(folder, &name)?;
@@ -197,7 +203,7 @@ impl Team {
             key: Upload::new_key(self.random),
             project: entered.number,
             path,
-            until: self.end_after(DAY_NS),
+            until: self.records.end_after(DAY_NS),
             state: UploadState::Published(file),
             ..upload.clone()
         };

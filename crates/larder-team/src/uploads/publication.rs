@@ -4,13 +4,13 @@
 
 use super::file_hasher::FileHasher;
 use super::removal::forget_content;
-use super::{UploadSession, UploadStatus, each_piece, not_a_part, place, unknown};
+use super::{UploadSession, UploadStatus, Uploads, each_piece, not_a_part, place, unknown};
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
     Precondition, Receipt, RecordChanges, Records, Upload, UploadState, UploadedFile, Versioned,
 };
-use crate::{DAY_NS, Team, retry};
+use crate::{DAY_NS, retry};
 use larder_core::{
     ChunkId, DrivePath, Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing,
 };
@@ -47,7 +47,7 @@ struct PublicationPlace<'a> {
     before: Option<&'a Node>,
 }
 
-impl Team {
+impl Uploads {
     /// Publishes the file of an upload if all bytes are there. Otherwise, and for a part of a later file,
     /// returns the status as it is. A repeated call gets the same answer. If the upload has a hash, this
     /// reads the whole file. If the client has left meanwhile, no newer file is replaced.
@@ -55,9 +55,9 @@ impl Team {
     /// # Errors
     /// `Conflict` if the file does not have the version that the upload expects, or is newer and the client
     /// has left; `Locked`; `Invalid` if the file has another hash; `NotADirectory`; `IsADirectory`;
-    /// `QuotaExceeded`; errors of [`Team::upload`]. The upload stays, and can be published later.
-    pub fn finish_upload(&self, by: &Caller, id: &str) -> Result<UploadStatus> {
-        self.finish(by, id, None)
+    /// `QuotaExceeded`; errors of [`Uploads::status`]. The upload stays, and can be published later.
+    pub fn finish(&self, by: &Caller, id: &str) -> Result<UploadStatus> {
+        self.finish_at(by, id, None)
     }
 
     /// Publishes a part as a file of its own, and ends it. All its bytes have to be there. Returns the file.
@@ -65,14 +65,14 @@ impl Team {
     /// # Errors
     /// `Invalid` for an upload that is not a part, or of another project, incomplete or published before;
     /// `Conflict` if an expectation of the target does not hold; otherwise the same as
-    /// [`Team::finish_upload`]. The upload stays, and can be published later.
+    /// [`Uploads::finish`]. The upload stays, and can be published later.
     pub fn publish_part(&self, by: &Caller, id: &str, to: &UploadDestination) -> Result<UploadedFile> {
-        let status = self.finish(by, id, Some(to))?;
+        let status = self.finish_at(by, id, Some(to))?;
         status.published().cloned().ok_or_else(|| not_a_part(id))
     }
 
     /// Publishes an upload at its own path, or a part at the destination `to`.
-    fn finish(&self, by: &Caller, id: &str, to: Option<&UploadDestination>) -> Result<UploadStatus> {
+    fn finish_at(&self, by: &Caller, id: &str, to: Option<&UploadDestination>) -> Result<UploadStatus> {
         self.own_upload(by, id)?;
         // A large file may be read for longer than its client waits. The next request waits for this one.
         let _lock = self.publications.lock(id)?;
@@ -145,7 +145,7 @@ impl Team {
         }
         let hash = upload.hash.as_ref().map(|expected| checked_hash(&content, expected)).transpose()?;
         let hash = hash.and_then(|hash| store_hash(content.head(), hash));
-        if !self.still_permits(by, upload.project, ProjectAction::Write) {
+        if !self.access.still_permits(by, upload.project, ProjectAction::Write) {
             return Err(Error::denied("this user or this device has lost access"));
         }
         let UploadDestination { actor, mut target, .. } = to.map_or_else(|| new_folder(by, session), Ok)?;
@@ -190,7 +190,7 @@ impl Team {
     /// Records that an upload has ended with `file`, and returns it. Returns `None` if it was removed. The
     /// upload stays for a day, so that a repeated request gets the same answer.
     fn end_published(&self, key: &[u8], file: &UploadedFile) -> Result<Option<Upload>> {
-        let answered = self.end_after(DAY_NS);
+        let answered = self.records.end_after(DAY_NS);
         retry(|| {
             let found: Option<Versioned<Upload>> = self.records.find(key)?;
             let found = found.filter(|kept| kept.record.state != UploadState::Cancelled);

@@ -3,15 +3,14 @@
 //! Each open upload reserves the size of its file, also if its client never comes back. So those that are not
 //! active make room for new ones: as few as possible, and none for a file that would not fit even then.
 
-use super::reserved_in;
-use crate::Team;
+use super::{Uploads, reserved_in};
 use crate::records::{Member, Precondition, RecordChanges, Upload, Versioned, of_project};
 use larder_core::{Error, Result};
 use larder_drive::{Drive, QuotaExcess};
 use larder_store::Durability;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
 
-impl Team {
+impl Uploads {
     /// Reserves `bytes` for an upload whose client has announced fewer, or has not announced its size. Else,
     /// several such uploads could each fill the quota. Changes nothing once the upload has ended.
     ///

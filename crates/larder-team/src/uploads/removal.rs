@@ -1,12 +1,12 @@
 //! Removes uploads that were cancelled, have expired or make room for others, and those of users who lose
 //! access. The record goes last, so that the next sweep finishes an interrupted removal.
 
-use super::{PIECES_AT_ONCE, count_of, reserved_in};
+use super::{PIECES_AT_ONCE, Uploads, count_of, reserved_in};
 use crate::callers::Caller;
 use crate::records::{
     Piece, Precondition, Receipt, RecordChanges, Records, Stored, Upload, UploadState, Versioned,
 };
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_store::Durability;
 use larder_store::catalog::RecordRange;
@@ -14,12 +14,12 @@ use larder_store::catalog::RecordRange;
 /// Uploads that are read at once.
 const UPLOADS_AT_ONCE: usize = 100;
 
-impl Team {
+impl Uploads {
     /// Removes an upload of the caller's user, with its pieces. A published file stays.
     ///
     /// # Errors
     /// `NotFound` for an unknown upload, and for one of another user; errors of the store.
-    pub fn cancel_upload(&self, by: &Caller, id: &str) -> Result<()> {
+    pub fn cancel(&self, by: &Caller, id: &str) -> Result<()> {
         let upload = self.own_upload(by, id)?.record;
         self.remove_upload(&upload.key, |_| true)
     }
@@ -77,7 +77,7 @@ impl Team {
             Ok(Some(project))
         })?;
         let Some(project) = due else { return Ok(()) };
-        match self.drive(project) {
+        match self.drives.open(project) {
             Ok(drive) => forget_content(&self.records.of_project(drive.catalog_of_records()), key)?,
             // A purged project leaves nothing.
             Err(error) if error.kind() == ErrorKind::NotFound => {}

@@ -3,10 +3,10 @@
 //! The bytes of a piece become chunks while they arrive. The piece belongs to the upload once one commit has
 //! written its record and the receipt.
 
-use super::{PIECES_MAX, UploadSession, UploadStatus};
+use super::{PIECES_MAX, UploadSession, UploadStatus, Uploads};
 use crate::callers::Caller;
 use crate::records::{Piece, Precondition, RecordChanges, Upload, Versioned};
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::SealedUpload;
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ type PieceKey = (Vec<u8>, u64);
 
 /// The pieces that are being received, each with a flag that a newer request has taken over.
 #[derive(Default)]
-pub(crate) struct Writers(Mutex<HashMap<PieceKey, Arc<AtomicBool>>>);
+pub(super) struct Writers(Mutex<HashMap<PieceKey, Arc<AtomicBool>>>);
 
 impl Writers {
     /// Returns true while a piece of the upload with this key arrives.
@@ -35,20 +35,20 @@ impl Writers {
 
 /// The present writer of a piece. A newer one replaces it.
 struct Turn {
-    team: Arc<Team>,
+    uploads: Arc<Uploads>,
     key: PieceKey,
     is_replaced: Arc<AtomicBool>,
 }
 
 impl Turn {
     /// Begins to write a piece, and stops its earlier writer.
-    fn begin(team: Arc<Team>, key: PieceKey) -> Self {
+    fn begin(uploads: Arc<Uploads>, key: PieceKey) -> Self {
         let is_replaced = Arc::new(AtomicBool::new(false));
-        let older = team.writers.0.lock().insert(key.clone(), is_replaced.clone());
+        let older = uploads.writers.0.lock().insert(key.clone(), is_replaced.clone());
         if let Some(older) = older {
             older.store(true, Ordering::Release);
         }
-        Self { team, key, is_replaced }
+        Self { uploads, key, is_replaced }
     }
 
     fn check(&self) -> Result<()> {
@@ -61,7 +61,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut writers = self.team.writers.0.lock();
+        let mut writers = self.uploads.writers.0.lock();
         if writers.get(&self.key).is_some_and(|newest| Arc::ptr_eq(newest, &self.is_replaced)) {
             writers.remove(&self.key);
         }
@@ -113,7 +113,7 @@ impl PieceWriter {
     ///
     /// # Errors
     /// `Invalid` if an equal piece is too short; `Conflict` if another request sends the same piece, or has
-    /// sent it; errors of [`Team::upload`].
+    /// sent it; errors of [`Uploads::status`].
     pub fn keep(self) -> Result<UploadStatus> {
         let Self { turn, by, id, max_bytes, is_exact, written_bytes, content } = self;
         turn.check()?;
@@ -121,23 +121,25 @@ impl PieceWriter {
             let what = format!("the piece has {written_bytes} bytes: {max_bytes} were expected");
             return Err(Error::invalid(what));
         }
-        let Some(content) = content.filter(|_| written_bytes > 0) else { return turn.team.upload(&by, &id) };
+        let Some(content) = content.filter(|_| written_bytes > 0) else {
+            return turn.uploads.status(&by, &id);
+        };
         let content = content.seal()?;
         let offset = turn.key.1;
-        let stored = retry(|| turn.team.store_piece(&by, &id, offset, &content))?;
+        let stored = retry(|| turn.uploads.store_piece(&by, &id, offset, &content))?;
         stored.ok_or_else(|| another_place(offset))
     }
 }
 
-impl Team {
+impl Uploads {
     /// Begins to receive the piece of an upload at `offset`. Another writer of the same piece stops. If the
     /// file is published already, the bytes are accepted and dropped, so that a client can repeat its last
     /// piece.
     ///
     /// # Errors
     /// `Conflict` if pieces come in order, and another one is next; `Invalid` if no piece begins at `offset`;
-    /// `Denied` for a file that is joined from parts; errors of [`Team::upload`].
-    pub fn begin_piece(&self, by: &Caller, id: &str, offset: u64) -> Result<PieceWriter> {
+    /// `Denied` for a file that is joined from parts; errors of [`Uploads::status`].
+    pub fn begin_piece(self: &Arc<Self>, by: &Caller, id: &str, offset: u64) -> Result<PieceWriter> {
         let session = self.changing_session(by, id)?;
         if !session.upload.parts.is_empty() {
             return Err(Error::denied("this file is joined from parts, and has no pieces of its own"));
@@ -151,11 +153,10 @@ impl Team {
         }
         let max_bytes = length_at(&upload, offset)?;
         if is_needed && !self.was_used_within(&upload, USE_PAUSE_NS) {
-            self.extend_upload(by, id, None)?;
+            self.extend(by, id, None)?;
         }
-        let team = self.this.upgrade().expect("a team is always in an `Arc`");
         let is_exact = upload.piece_bytes > 0;
-        let turn = Turn::begin(team, (upload.key, offset));
+        let turn = Turn::begin(self.clone(), (upload.key, offset));
         let id = id.to_owned();
         Ok(PieceWriter { turn, by: by.clone(), id, max_bytes, is_exact, written_bytes: 0, content })
     }
@@ -170,7 +171,7 @@ impl Team {
     ) -> Result<Option<UploadStatus>> {
         let session = self.changing_session(by, id)?;
         if !session.upload.is_open() || session.receipt.record.published.is_some() {
-            return self.upload(by, id).map(Some);
+            return self.status(by, id).map(Some);
         }
         let UploadSession { upload, receipt, drive, records } = session;
         let piece = Piece { key: Piece::key_of(&upload.key, offset), head: content.head().clone() };

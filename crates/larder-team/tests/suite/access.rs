@@ -54,16 +54,24 @@ fn a_caller_enters_with_the_role_of_its_user_and_token() {
     let (team, _) = team();
     add(&team, "ann", Role::Editor);
     let ann = log_in(&team, "ann").expect("the password is right");
-    let entered = team.enter(&ann, HOME, ProjectAction::Write).expect("an editor may write");
+    let entered = team.access().enter(&ann, HOME, ProjectAction::Write).expect("an editor may write");
     assert_eq!((entered.role, entered.number), (Role::Editor, ProjectNumber::HOME));
     let new = NewToken { kind: TokenKind::App, scopes: Scopes::Read, ..NewToken::device("reader") };
-    let made = team.make_token(&ann, new).and_then(|made| made.commit());
+    let made = team.tokens().make(&ann, new).and_then(|made| made.commit());
     let (_, secret) = made.expect("the token is made");
-    let reader = team.token_caller(&secret).expect("the record is readable").expect("the token is known");
-    assert_eq!(team.enter(&reader, HOME, ProjectAction::Read).expect("it may read").role, Role::Viewer);
-    assert_eq!(refusal(team.enter(&reader, HOME, ProjectAction::Write)), ErrorKind::Denied);
+    let reader =
+        team.callers().token_caller(&secret).expect("the record is readable").expect("the token is known");
+    assert_eq!(
+        team.access().enter(&reader, HOME, ProjectAction::Read).expect("it may read").role,
+        Role::Viewer
+    );
+    assert_eq!(refusal(team.access().enter(&reader, HOME, ProjectAction::Write)), ErrorKind::Denied);
     for project in ["", "work", "HOME", "0"] {
-        assert_eq!(refusal(team.enter(&ann, project, ProjectAction::Read)), ErrorKind::NotFound, "{project}");
+        assert_eq!(
+            refusal(team.access().enter(&ann, project, ProjectAction::Read)),
+            ErrorKind::NotFound,
+            "{project}"
+        );
     }
 }
 
@@ -84,12 +92,12 @@ fn a_token_for_one_project_does_not_manage_the_server() {
 /// ago, and in one since just now.
 fn without_password(team: &Team, admin: &Caller, an_hour: impl FnOnce()) -> [Caller; 4] {
     let token = |new: NewToken| {
-        let (_, secret) = team.make_token(admin, new).and_then(|made| made.commit()).expect("it is made");
-        team.token_caller(&secret).expect("the record is readable").expect("the token is known")
+        let (_, secret) = team.tokens().make(admin, new).and_then(|made| made.commit()).expect("it is made");
+        team.callers().token_caller(&secret).expect("the record is readable").expect("the token is known")
     };
     let session = || {
-        let (_, secret) = team.begin_session(admin).expect("the session begins");
-        team.session_caller(&secret).expect("the record is readable").expect("the session lasts")
+        let (_, secret) = team.logins().begin_session(admin).expect("the session begins");
+        team.logins().session_caller(&secret).expect("the record is readable").expect("the session lasts")
     };
     let app = token(NewToken { kind: TokenKind::App, scopes: Scopes::Admin, ..NewToken::device("backup") });
     let device = token(NewToken::device("laptop"));
@@ -106,7 +114,7 @@ fn only_a_user_who_is_there_gives_or_takes_access() {
     let ann = log_in(&team, "ann").expect("the password is right");
     let callers = without_password(&team, &ann, || store.clock.advance(3600 * SECOND));
     let change = |by: &Caller, name: &str, change: &UserChange| {
-        team.change_user(by, &team.user(name)?, change.clone()).map(drop)
+        team.accounts().change(by, &team.records().user(name)?, change.clone()).map(drop)
     };
     let password = UserChange { password: Some("a thief's choice".into()), ..UserChange::default() };
     let no_code = UserChange { ends_second_factor: true, ..UserChange::default() };
@@ -118,9 +126,9 @@ fn only_a_user_who_is_there_gives_or_takes_access() {
             change(by, "ann", &no_code),
             change(by, "ben", &password),
             change(by, "ben", &admin),
-            team.add_user(by, user("eve", ServerRole::Admin, None)).map(drop),
-            team.make_token(by, NewToken::device("another")).map(drop),
-            team.remove_token(by, &device),
+            team.accounts().add(by, user("eve", ServerRole::Admin, None)).map(drop),
+            team.tokens().make(by, NewToken::device("another")).map(drop),
+            team.tokens().remove(by, &device),
             team.remove_user(by, "ben"),
         ]
         .map(status)
@@ -131,10 +139,10 @@ fn only_a_user_who_is_there_gives_or_takes_access() {
     assert_eq!(outcomes(new), [403, 403, 200, 200, 200, 200, 200, 200], "only her own password is safe");
     // It ends its own access, and nothing else.
     assert_eq!(
-        refusal(team.remove_token(own_device, &app.token().expect("it has one").id)),
+        refusal(team.tokens().remove(own_device, &app.token().expect("it has one").id)),
         ErrorKind::Denied
     );
-    assert!(team.is_current(&ann), "she still has her password");
+    assert!(team.callers().is_current(&ann), "she still has her password");
     assert_eq!(status(change(&ann, "ann", &password)), 200);
 }
 
@@ -145,27 +153,27 @@ fn strangers_add_no_one_to_their_projects() {
     let spam = add_project(&team, &bob, "spam").id;
     let add = |by: &Caller, project: &str| {
         let new = NewMember { user: "ann".to_owned(), role: Role::Owner };
-        status(team.set_member(by, project, new).and_then(|set| set.commit()).map(drop))
+        status(team.members().set(by, project, new).and_then(|set| set.commit()).map(drop))
     };
     assert_eq!(add(&bob, &spam), 403);
-    assert_eq!(status(team.transfer_project(&bob, &spam, "ann")), 403);
+    assert_eq!(status(team.members().transfer_project(&bob, &spam, "ann")), 403);
     assert_eq!(add(&Caller::operator("bob"), &spam), 200, "an admin decides");
     // Now they know each other, but only up to a limit, which deleted projects do not lift.
     let mut others = (1..120).map(|number| add_project(&team, &bob, &format!("spam {number}")).id);
     let full = others.find(|project| {
         let status = add(&bob, project);
-        team.delete_project(&bob, project).expect("an owner may");
+        team.projects().delete(&bob, project).expect("an owner may");
         status == 403
     });
     let full = full.expect("there is a limit");
-    assert_eq!(team.projects(&ann, true, None, 1000).expect("they are readable").items.len(), 99);
+    assert_eq!(team.projects().list(&ann, true, None, 1000).expect("they are readable").items.len(), 99);
     // She still gets projects, and can leave all of these.
     add_project(&team, &ann, "own");
-    team.restore_project(&bob, &full).expect("an owner may");
+    team.projects().restore(&bob, &full).expect("an owner may");
     set_role(&team, &operator(), &full, "ann", Role::Viewer).expect("an admin may");
-    let left = team.projects(&ann, true, None, 1000).expect("they are readable").items;
+    let left = team.projects().list(&ann, true, None, 1000).expect("they are readable").items;
     for deleted in left {
-        team.remove_member(&ann, &deleted.project.record.id, "ann").expect("a member may leave");
+        team.members().remove(&ann, &deleted.project.record.id, "ann").expect("a member may leave");
     }
-    assert!(team.projects(&ann, true, None, 1000).expect("they are readable").items.is_empty());
+    assert!(team.projects().list(&ann, true, None, 1000).expect("they are readable").items.is_empty());
 }

@@ -10,7 +10,7 @@ use larder_team::{ADMIN, NewPassword, NewToken, NewUser, ServerRole, Team, UserC
 use serde_json::{Value, json};
 
 fn names(team: &Team) -> Vec<String> {
-    let page = team.users(None, 1000).expect("the users are readable");
+    let page = team.accounts().list(None, 1000).expect("the users are readable");
     page.items.into_iter().map(|account| account.name).collect()
 }
 
@@ -18,17 +18,24 @@ fn names(team: &Team) -> Vec<String> {
 fn two_first_starts_make_one_admin() {
     let (team, _) = team();
     let made: Vec<Option<String>> = std::thread::scope(|scope| {
-        let starts: Vec<_> = (0..4).map(|_| scope.spawn(|| team.ensure_admin(None))).collect();
+        let starts: Vec<_> = (0..4).map(|_| scope.spawn(|| team.accounts().ensure_admin(None))).collect();
         starts.into_iter().map(|start| start.join().expect("no panic").expect("the start succeeds")).collect()
     });
     let passwords: Vec<&String> = made.iter().flatten().collect();
     assert_eq!(passwords.len(), 1);
-    let admin = team.verify(ADMIN, passwords[0]).expect("the index answers").expect("the password is right");
+    let admin = team
+        .accounts()
+        .verify(ADMIN, passwords[0])
+        .expect("the index answers")
+        .expect("the password is right");
     assert_eq!(admin.server_role, ServerRole::Admin);
-    assert!(team.has_first_password().expect("the record is readable"));
+    assert!(team.accounts().has_first_password().expect("the record is readable"));
     assert_eq!(names(&team), [ADMIN]);
-    let preset = team.ensure_admin(Some("another one".into())).expect("a later start succeeds");
-    assert!(preset.is_none() && team.verify(ADMIN, "another one").expect("the record is readable").is_none());
+    let preset = team.accounts().ensure_admin(Some("another one".into())).expect("a later start succeeds");
+    assert!(
+        preset.is_none()
+            && team.accounts().verify(ADMIN, "another one").expect("the record is readable").is_none()
+    );
 }
 
 #[test]
@@ -37,11 +44,11 @@ fn a_start_during_another_one_makes_no_admin() {
     let other = team.clone();
     store.faults.before_next_commit(Box::new(move || {
         assert!(
-            other.ensure_admin(None).expect("the start succeeds").is_some(),
+            other.accounts().ensure_admin(None).expect("the start succeeds").is_some(),
             "the first one to end makes the admin"
         );
     }));
-    assert_eq!(team.ensure_admin(Some(PASSWORD.into())).expect("the start succeeds"), None);
+    assert_eq!(team.accounts().ensure_admin(Some(PASSWORD.into())).expect("the start succeeds"), None);
     assert!(log_in(&team, ADMIN).is_none(), "the password is that of the other start");
     assert_eq!(names(&team), [ADMIN]);
 }
@@ -49,26 +56,28 @@ fn a_start_during_another_one_makes_no_admin() {
 #[test]
 fn a_preset_password_is_not_returned() {
     let (team, _) = team();
-    assert_eq!(refusal(team.ensure_admin(Some("short".into()))), ErrorKind::Invalid);
-    assert_eq!(team.ensure_admin(Some(PASSWORD.into())).expect("the first start succeeds"), None);
+    assert_eq!(refusal(team.accounts().ensure_admin(Some("short".into()))), ErrorKind::Invalid);
+    assert_eq!(team.accounts().ensure_admin(Some(PASSWORD.into())).expect("the first start succeeds"), None);
     assert!(log_in(&team, ADMIN).is_some());
-    assert!(!team.has_first_password().expect("the record is readable"));
+    assert!(!team.accounts().has_first_password().expect("the record is readable"));
 }
 
 #[test]
 fn a_new_password_ends_the_first_run() {
     for is_own in [true, false] {
         let (team, _) = team();
-        let first = team.ensure_admin(None).expect("the start succeeds").expect("there is a password");
+        let first =
+            team.accounts().ensure_admin(None).expect("the start succeeds").expect("there is a password");
         if is_own {
-            let admin = team.verify(ADMIN, &first).expect("the record is readable").expect("it is right");
+            let admin =
+                team.accounts().verify(ADMIN, &first).expect("the record is readable").expect("it is right");
             let new = NewPassword { password: PASSWORD.into(), end_devices: false };
-            team.change_password(&admin, &new, None).expect("the password is changed");
+            team.accounts().change_password(&admin, &new, None).expect("the password is changed");
         } else {
             let new = UserChange { password: Some(PASSWORD.into()), ..UserChange::default() };
             change(&team, ADMIN, new).expect("the password is changed");
         }
-        assert!(!team.has_first_password().expect("the record is readable"));
+        assert!(!team.accounts().has_first_password().expect("the record is readable"));
     }
 }
 
@@ -89,7 +98,7 @@ fn an_admin_stays_if_the_other_one_ends_meanwhile() {
     for way in 0..3 {
         let (team, store) = team();
         for name in ["ann", "ben"] {
-            let added = team.add_user(&operator(), user(name, ServerRole::Admin, None));
+            let added = team.accounts().add(&operator(), user(name, ServerRole::Admin, None));
             added.and_then(|added| added.commit()).expect("the user is added");
         }
         let other = team.clone();
@@ -108,7 +117,7 @@ fn the_last_admin_stays_in_any_race() {
         let (team, _) = team();
         let admins = ["ann", "ben", "cat", "dan"];
         for name in admins {
-            let added = team.add_user(&operator(), user(name, ServerRole::Admin, None));
+            let added = team.accounts().add(&operator(), user(name, ServerRole::Admin, None));
             added.and_then(|added| added.commit()).expect("the user is added");
         }
         let end = |name: &str, way: usize| end_admin(&team, way, name);
@@ -126,7 +135,7 @@ fn the_last_admin_stays_in_any_race() {
 }
 
 fn change(team: &Team, name: &str, change: UserChange) -> Result<()> {
-    team.change_user(&operator(), &team.user(name)?, change).map(drop)
+    team.accounts().change(&operator(), &team.records().user(name)?, change).map(drop)
 }
 
 #[test]
@@ -137,18 +146,18 @@ fn a_change_of_an_account_ends_its_logins_only() {
     let ann = log_in(&team, "ann").expect("the password is right");
     let ben = log_in(&team, "ben").expect("the password is right");
     let quota = UserChange { quota_bytes: Some(Some(1)), ..UserChange::default() };
-    let seen = team.user("ann").expect("she exists");
-    let changed = team.change_user(&ben, &seen, quota.clone()).expect("an admin may");
+    let seen = team.records().user("ann").expect("she exists");
+    let changed = team.accounts().change(&ben, &seen, quota.clone()).expect("an admin may");
     assert_eq!(changed.record.quota_bytes, Some(1));
-    assert!(team.is_current(&ann), "a quota is not a reason to log in again");
-    assert_eq!(refusal(team.change_user(&ben, &seen, quota.clone())), ErrorKind::Conflict);
-    assert_eq!(refusal(team.change_user(&ann, &changed, quota)), ErrorKind::Denied);
+    assert!(team.callers().is_current(&ann), "a quota is not a reason to log in again");
+    assert_eq!(refusal(team.accounts().change(&ben, &seen, quota.clone())), ErrorKind::Conflict);
+    assert_eq!(refusal(team.accounts().change(&ann, &changed, quota)), ErrorKind::Denied);
 
     let password = UserChange { password: Some("another one".into()), ..UserChange::default() };
     change(&team, "ann", password).expect("the password is changed");
-    assert!(!team.is_current(&ann) && team.is_current(&ben));
+    assert!(!team.callers().is_current(&ann) && team.callers().is_current(&ben));
     assert!(log_in(&team, "ann").is_none());
-    assert!(team.verify("ann", "another one").expect("the record is readable").is_some());
+    assert!(team.accounts().verify("ann", "another one").expect("the record is readable").is_some());
 }
 
 #[test]
@@ -182,7 +191,7 @@ fn an_email_address_belongs_to_one_user() {
     let with = |name: &str, email: &str| {
         let email = Some(email.to_owned());
         let new = NewUser { email, ..user(name, ServerRole::User, None) };
-        team.add_user(&operator(), new).and_then(|added| added.commit()).map(drop)
+        team.accounts().add(&operator(), new).and_then(|added| added.commit()).map(drop)
     };
     with("ann", "Ann@example.com").expect("the address is free");
     let taken = with("ben", "ann@Example.com").expect_err("ann has it");
@@ -206,7 +215,7 @@ fn invalid_users_are_refused() {
     let add_named = |name: &str, password: &str| {
         let new = user(name, ServerRole::User, Some(Role::Viewer));
         let new = NewUser { password: password.to_owned(), ..new };
-        team.add_user(&operator(), new).and_then(|added| added.commit()).map(drop)
+        team.accounts().add(&operator(), new).and_then(|added| added.commit()).map(drop)
     };
     for name in ["", "a/b", "a b", "a\0", ".", "..", "(operator)", &"x".repeat(65)] {
         assert_eq!(refusal(add_named(name, PASSWORD)), ErrorKind::Invalid, "{name}");
@@ -229,7 +238,7 @@ fn a_removed_user_leaves_nothing_to_a_later_one() {
     add(&team, "ann", Role::Editor);
     add(&team, "ben", Role::Owner);
     let ann = log_in(&team, "ann").expect("the password is right");
-    let made = team.make_token(&ann, NewToken::device("laptop")).and_then(|made| made.commit());
+    let made = team.tokens().make(&ann, NewToken::device("laptop")).and_then(|made| made.commit());
     let (_, secret) = made.expect("the token is made");
     let actor = Actor::new(Door::Dav, 0, 0, "ann");
     let request = LockRequest {
@@ -246,19 +255,19 @@ fn a_removed_user_leaves_nothing_to_a_later_one() {
     // The disk fails after the first commit, in which she loses her access.
     store.faults.fail(StoreCall::Commit, 1, u64::MAX, ErrorKind::Unavailable);
     assert_eq!(refusal(team.remove_user(&operator(), "ann")), ErrorKind::Unavailable);
-    assert!(!team.is_current(&ann) && log_in(&team, "ann").is_none());
-    assert!(team.token_caller(&secret).expect("the record is readable").is_none());
-    assert_eq!(refusal(team.user("ann")), ErrorKind::NotFound);
+    assert!(!team.callers().is_current(&ann) && log_in(&team, "ann").is_none());
+    assert!(team.callers().token_caller(&secret).expect("the record is readable").is_none());
+    assert_eq!(refusal(team.records().user("ann")), ErrorKind::NotFound);
     assert_eq!(names(&team), ["ben"]);
     store.faults.heal();
     let again = || user("ann", ServerRole::User, Some(Role::Viewer));
-    assert_eq!(refusal(team.add_user(&operator(), again())), ErrorKind::Exists);
+    assert_eq!(refusal(team.accounts().add(&operator(), again())), ErrorKind::Exists);
 
     let team = store.open().expect("the next start removes the rest");
-    let added = team.add_user(&operator(), again()).and_then(|added| added.commit());
+    let added = team.accounts().add(&operator(), again()).and_then(|added| added.commit());
     added.expect("the name is free");
-    assert!(team.token_caller(&secret).expect("the record is readable").is_none());
-    assert_eq!(team.count_tokens("ann").expect("the record is readable"), 0);
+    assert!(team.callers().token_caller(&secret).expect("the record is readable").is_none());
+    assert_eq!(team.tokens().count("ann").expect("the record is readable"), 0);
     let locks = team.home().locks().covering(team.home(), NodeId::ROOT);
     assert!(locks.expect("the locks are readable").is_empty());
     assert_eq!(team.home().favourites("ann").expect("the marks are readable"), []);
@@ -287,7 +296,7 @@ fn a_removal_that_is_repeated_spares_a_later_user() {
 fn a_removal_that_fails_does_not_delay_others() {
     let (team, store) = team();
     let add = |name: &str| {
-        let added = team.add_user(&operator(), user(name, ServerRole::User, None));
+        let added = team.accounts().add(&operator(), user(name, ServerRole::User, None));
         added.and_then(|added| added.commit())
     };
     for name in ["ann", "ben"] {

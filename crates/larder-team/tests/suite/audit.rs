@@ -17,7 +17,8 @@ fn events(team: &Team, filter: &AuditFilter) -> Vec<AuditEntry> {
     let mut all = Vec::new();
     let mut after = None;
     loop {
-        let page = team.audit(&operator(), filter, after.as_ref(), 2).expect("the events are readable");
+        let page =
+            team.audit().list(&operator(), filter, after.as_ref(), 2).expect("the events are readable");
         all.extend(page.items);
         if page.next.is_none() {
             return all;
@@ -36,7 +37,7 @@ fn an_event_is_recorded_with_its_effect() {
     add(&team, "ann", Role::Owner);
     store.clock.advance(SECOND);
     let ann = sent_by(log_in(&team, "ann").expect("the password is right"), "curl/8");
-    let made = || team.make_token(&ann, NewToken::device("laptop"))?.commit();
+    let made = || team.tokens().make(&ann, NewToken::device("laptop"))?.commit();
 
     // A commit that fails has neither, and one whose answer is lost has both.
     store.faults.fail(StoreCall::Commit, 0, 1, ErrorKind::NoSpace);
@@ -46,11 +47,11 @@ fn an_event_is_recorded_with_its_effect() {
     store.faults.fail(StoreCall::CommitAnswer, 0, 1, ErrorKind::Unavailable);
     assert_eq!(refusal(made()), ErrorKind::Unavailable);
     assert_eq!(names(&events(&team, &AuditFilter::default())), ["token-made", "user-added"]);
-    let token = team.tokens(Some("ann"), None, 2).expect("the tokens are readable").items.pop();
+    let token = team.tokens().list(Some("ann"), None, 2).expect("the tokens are readable").items.pop();
     let token = token.expect("the token was made");
 
     store.clock.advance(SECOND);
-    team.remove_token(&ann, &token.id).expect("the token is removed");
+    team.tokens().remove(&ann, &token.id).expect("the token is removed");
     let all = events(&team, &AuditFilter::default());
     assert_eq!(names(&all), ["token-removed", "token-made", "user-added"]);
     let [removed, _, added] = &all[..] else { panic!("three events") };
@@ -64,16 +65,18 @@ fn an_event_names_the_request_and_what_it_was_sent_with() {
     let (team, store) = team();
     add(&team, "ann", Role::Owner);
     let password = sent_by(log_in(&team, "ann").expect("the password is right"), "curl/8");
-    let made = team.make_token(&password, NewToken::device("laptop")).and_then(|made| made.commit());
+    let made = team.tokens().make(&password, NewToken::device("laptop")).and_then(|made| made.commit());
     let (token, secret) = made.expect("the token is made");
     store.clock.advance(SECOND);
-    let device = team.token_caller(&secret).expect("the record is readable").expect("the token is known");
-    team.rename_token(&sent_by(device, "larder"), &token.id, "x").expect("the token is renamed");
+    let device =
+        team.callers().token_caller(&secret).expect("the record is readable").expect("the token is known");
+    team.tokens().rename(&sent_by(device, "larder"), &token.id, "x").expect("the token is renamed");
     store.clock.advance(SECOND);
-    let (session, secret) = team.begin_session(&password).expect("the session begins");
+    let (session, secret) = team.logins().begin_session(&password).expect("the session begins");
     store.clock.advance(SECOND);
-    let browser = team.session_caller(&secret).expect("the record is readable").expect("the session lasts");
-    team.end_session(&sent_by(browser, "Firefox"), &session.id).expect("the session ends");
+    let browser =
+        team.logins().session_caller(&secret).expect("the record is readable").expect("the session lasts");
+    team.logins().end_session(&sent_by(browser, "Firefox"), &session.id).expect("the session ends");
 
     let all = events(&team, &AuditFilter::default());
     let sent: Vec<_> =
@@ -95,14 +98,14 @@ fn a_failed_log_in_has_a_reason_if_its_release_recorded_one() {
     let (team, store) = team();
     add(&team, "ann", Role::Editor);
     let stranger = sent_by(operator(), "curl/8").client.expect("the client is known");
-    team.note_failed_login("ann", &stranger, WRONG_PASSWORD);
+    team.accounts().note_failed_login("ann", &stranger, WRONG_PASSWORD);
     store.clock.advance(SECOND);
-    let ann = team.user("ann").expect("the user was added");
+    let ann = team.records().user("ann").expect("the user was added");
     let change = UserChange { is_disabled: Some(true), ..UserChange::default() };
-    team.change_user(&operator(), &ann, change).expect("the user is disabled");
+    team.accounts().change(&operator(), &ann, change).expect("the user is disabled");
     store.clock.advance(SECOND);
-    team.note_failed_login("ann", &stranger, WRONG_PASSWORD);
-    team.note_failed_login("a password", &stranger, WRONG_PASSWORD);
+    team.accounts().note_failed_login("ann", &stranger, WRONG_PASSWORD);
+    team.accounts().note_failed_login("a password", &stranger, WRONG_PASSWORD);
     // As earlier releases recorded it. Of all keys, this is the last one.
     let old = json!({
         "at": 5,
@@ -134,7 +137,10 @@ fn events_are_filtered_by_actor_project_and_time() {
         add(&team, name, Role::Owner);
         store.clock.advance(SECOND);
         let caller = log_in(&team, name).expect("the password is right");
-        team.make_token(&caller, NewToken::device("x")).and_then(|made| made.commit()).expect("it is made");
+        team.tokens()
+            .make(&caller, NewToken::device("x"))
+            .and_then(|made| made.commit())
+            .expect("it is made");
         store.clock.advance(SECOND);
     }
     let of = |actor: &str| AuditFilter { actor: Some(actor.into()), ..AuditFilter::default() };
@@ -151,7 +157,7 @@ fn events_are_filtered_by_actor_project_and_time() {
     add(&team, "ed", Role::Editor);
     let ed = log_in(&team, "ed").expect("the password is right");
     for filter in [home, late] {
-        assert_eq!(refusal(team.audit(&ed, &filter, None, 2)), ErrorKind::Denied);
+        assert_eq!(refusal(team.audit().list(&ed, &filter, None, 2)), ErrorKind::Denied);
     }
 }
 
@@ -159,8 +165,8 @@ fn events_are_filtered_by_actor_project_and_time() {
 fn an_event_names_the_settings_that_it_changes() {
     let (team, store) = team();
     add(&team, "ann", Role::Owner);
-    let ann = team.user("ann").expect("the user was added");
-    let project = team.listed(&operator(), HOME).expect("an admin sees it").project;
+    let ann = team.records().user("ann").expect("the user was added");
+    let project = team.projects().listed(&operator(), HOME).expect("an admin sees it").project;
     let secret = "a new password";
     let change = UserChange {
         email: Some(Some("ann@example.com".to_owned())),
@@ -169,10 +175,10 @@ fn an_event_names_the_settings_that_it_changes() {
         ..UserChange::default()
     };
     store.clock.advance(SECOND);
-    team.change_user(&operator(), &ann, change).expect("the user is changed");
+    team.accounts().change(&operator(), &ann, change).expect("the user is changed");
     store.clock.advance(SECOND);
     let change = ProjectChange { quota_bytes: Some(Some(1 << 30)), ..ProjectChange::default() };
-    team.change_project(&operator(), &project, change).expect("the project is changed");
+    team.projects().change(&operator(), &project, change).expect("the project is changed");
     let all = events(&team, &AuditFilter::default());
     let settings = |name: &str| all.iter().find(|entry| entry.event == name).map(|entry| &entry.settings[..]);
     assert_eq!(settings("user-changed"), Some(&["email".to_owned(), "quota".to_owned()][..]));
@@ -188,11 +194,11 @@ fn a_user_cannot_fill_the_disk_with_events() {
     add(&team, "vi", Role::Viewer);
     let [ann, vi] = ["ann", "vi"].map(|name| log_in(&team, name).expect("the password is right"));
     let rename = |by: &Caller, times: u32| {
-        let made = team.make_token(by, NewToken::device("x")).and_then(|made| made.commit());
+        let made = team.tokens().make(by, NewToken::device("x")).and_then(|made| made.commit());
         let id = made.expect("the token is made").0.id;
         for number in 0..times {
             store.clock.advance(1);
-            team.rename_token(by, &id, &format!("x{number}")).expect("it is hers");
+            team.tokens().rename(by, &id, &format!("x{number}")).expect("it is hers");
         }
         id
     };
@@ -204,7 +210,7 @@ fn a_user_cannot_fill_the_disk_with_events() {
     assert_eq!(kept.iter().map(|entry| 1 + entry.others).sum::<u64>(), 501, "each event is counted");
     assert_eq!(kept[0].others, 300, "the newest one stands for the others");
     store.clock.advance(1);
-    team.remove_token(&vi, &id).expect("it is hers");
+    team.tokens().remove(&vi, &id).expect("it is hers");
     assert_eq!(names(&of("vi"))[0], "token-removed", "an event of another kind has its own record");
     rename(&ann, 300);
     assert_eq!(of("ann").len(), 301, "admins are not limited");
@@ -220,7 +226,7 @@ fn events_that_are_stored_out_of_order_share_a_record() {
     let vi = log_in(&team, "vi").expect("the password is right");
     let noted = |event| {
         store.clock.advance(1);
-        team.noted(&vi, event, "x")
+        team.audit().noted(&vi, event, "x")
     };
     let mut waiting: Vec<Vec<Op>> = (0..300).map(|_| noted("token-renamed")).collect();
     waiting.reverse();

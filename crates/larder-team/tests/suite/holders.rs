@@ -7,9 +7,9 @@ use larder_team::{Caller, NewToken, Project, ProjectAction, Team};
 
 /// Returns a device of a user.
 fn device(team: &Team, by: &Caller) -> Caller {
-    let made = team.make_token(by, NewToken::device("laptop")).and_then(|made| made.commit());
+    let made = team.tokens().make(by, NewToken::device("laptop")).and_then(|made| made.commit());
     let (_, secret) = made.expect("the token is made");
-    team.token_caller(&secret).expect("the record is readable").expect("the token is known")
+    team.callers().token_caller(&secret).expect("the record is readable").expect("the token is known")
 }
 
 /// Reports that a device has a file of a project.
@@ -17,7 +17,7 @@ fn hold(team: &Team, device: &Caller, project: &Project) -> Result<()> {
     let extents = vec![Extent { id: ChunkId::of(b"hello"), len_bytes: 5 }];
     let head = Head { size_bytes: 5, allocated_bytes: 5, depth: 0, extents };
     let file = HeldFile { node: NodeId(1 << 40), head, hash: None };
-    team.hold(device, project.number, &[file], KeepHeld::Never)
+    team.drives().hold(device, project.number, &[file], KeepHeld::Never)
 }
 
 #[test]
@@ -33,13 +33,13 @@ fn no_user_takes_all_places_for_published_folders() {
     hold(&team, &anns, &add_project(&team, &ann, "films")).expect("there is a place for others");
 
     // A deleted project frees its place, and reads from devices again after a restore.
-    team.delete_project(&bob, &projects[0].id).expect("an owner may");
-    team.maintain_projects().expect("nothing fails");
+    team.projects().delete(&bob, &projects[0].id).expect("an owner may");
+    team.drives().maintain_projects().expect("nothing fails");
     hold(&team, &bobs, &projects[20]).expect("there is a place");
-    assert_eq!(refusal(team.restore_project(&bob, &projects[0].id)), ErrorKind::Denied, "it is taken");
-    team.delete_project(&bob, &projects[20].id).expect("an owner may");
-    team.restore_project(&bob, &projects[0].id).expect("there is a place again");
-    let entered = team.enter(&bob, &projects[0].id, ProjectAction::Read).expect("an owner may");
+    assert_eq!(refusal(team.projects().restore(&bob, &projects[0].id)), ErrorKind::Denied, "it is taken");
+    team.projects().delete(&bob, &projects[20].id).expect("an owner may");
+    team.projects().restore(&bob, &projects[0].id).expect("there is a place again");
+    let entered = team.access().enter(&bob, &projects[0].id, ProjectAction::Read).expect("an owner may");
     assert!(entered.drive.has_held());
 
     // A new start opens no project, but each still has its place.

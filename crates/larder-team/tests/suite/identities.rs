@@ -17,13 +17,14 @@ fn identity(subject: &str, email: Option<&str>) -> ConfirmedIdentity {
 
 /// Logs in with an identity. Returns the caller of the new session.
 fn enter(team: &Team, identity: &ConfirmedIdentity, links_by_email: bool) -> Option<Caller> {
-    let (_, secret) = team.begin_session_with(identity, links_by_email).expect("the session begins")?;
-    Some(team.session_caller(&secret).expect("the record is readable").expect("the session exists"))
+    let (_, secret) =
+        team.logins().begin_session_with(identity, links_by_email).expect("the session begins")?;
+    Some(team.logins().session_caller(&secret).expect("the record is readable").expect("the session exists"))
 }
 
 fn add_with_email(team: &Team, name: &str, email: &str) {
     let new = NewUser { email: Some(email.to_owned()), ..user(name, ServerRole::User, None) };
-    team.add_user(&operator(), new).and_then(|added| added.commit()).expect("the user is added");
+    team.accounts().add(&operator(), new).and_then(|added| added.commit()).expect("the user is added");
 }
 
 #[test]
@@ -34,23 +35,27 @@ fn an_identity_logs_in_the_user_who_linked_it() {
     let [ann, ben] = ["ann", "ben"].map(|name| log_in(&team, name).expect("the password is right"));
     let own = identity("1", None);
     assert!(enter(&team, &own, true).is_none(), "it has no user yet");
-    team.link_identity(&ann, &own).expect("she sent the password");
-    team.link_identity(&ann, &own).expect("it is linked already");
-    assert_eq!(refusal(team.link_identity(&ben, &own)), ErrorKind::Exists);
+    team.logins().link_identity(&ann, &own).expect("she sent the password");
+    team.logins().link_identity(&ann, &own).expect("it is linked already");
+    assert_eq!(refusal(team.logins().link_identity(&ben, &own)), ErrorKind::Exists);
     let in_session = enter(&team, &own, false).expect("it is linked");
     assert_eq!(in_session.user, "ann");
     let other = ConfirmedIdentity { issuer: "https://other.example".to_owned(), ..own.clone() };
     assert!(enter(&team, &other, false).is_none(), "another provider has the same number");
-    assert_eq!(refusal(team.link_identity(&in_session, &other)), ErrorKind::Denied, "it needs the password");
+    assert_eq!(
+        refusal(team.logins().link_identity(&in_session, &other)),
+        ErrorKind::Denied,
+        "it needs the password"
+    );
     for number in ["2", "3"] {
-        team.link_identity(&ann, &identity(number, None)).expect("she may have three");
+        team.logins().link_identity(&ann, &identity(number, None)).expect("she may have three");
     }
-    assert_eq!(refusal(team.link_identity(&ann, &other)), ErrorKind::Denied);
+    assert_eq!(refusal(team.logins().link_identity(&ann, &other)), ErrorKind::Denied);
 
-    let seen = team.user("ann").expect("she exists");
+    let seen = team.records().user("ann").expect("she exists");
     let change = UserChange { is_disabled: Some(true), ..UserChange::default() };
-    team.change_user(&operator(), &seen, change).expect("the account is changed");
-    assert_eq!(refusal(team.begin_session_with(&own, true)), ErrorKind::Denied);
+    team.accounts().change(&operator(), &seen, change).expect("the account is changed");
+    assert_eq!(refusal(team.logins().begin_session_with(&own, true)), ErrorKind::Denied);
     team.remove_user(&operator(), "ann").expect("she is removed");
     assert!(enter(&team, &own, false).is_none());
 }
@@ -76,16 +81,16 @@ fn an_address_links_nothing_again_that_was_unlinked() {
     let verified = identity("1", Some("ann@example.com"));
     let ann = log_in(&team, "ann").expect("the password is right");
     let end_access = || {
-        let seen = team.user("ann").expect("she exists");
+        let seen = team.records().user("ann").expect("she exists");
         let change = UserChange { ends_tokens: true, ..UserChange::default() };
-        team.change_user(&operator(), &seen, change).expect("the account is changed");
+        team.accounts().change(&operator(), &seen, change).expect("the account is changed");
     };
     end_access();
     assert!(enter(&team, &verified, true).is_some(), "nothing was linked");
-    let linked = team.user("ann").expect("she exists").record.identities;
-    team.unlink_identity(&ann, &linked[0].id).expect("she sent the password");
+    let linked = team.records().user("ann").expect("she exists").record.identities;
+    team.logins().unlink_identity(&ann, &linked[0].id).expect("she sent the password");
     assert!(enter(&team, &verified, true).is_none());
-    team.link_identity(&ann, &verified).expect("she sent the password");
+    team.logins().link_identity(&ann, &verified).expect("she sent the password");
     assert!(enter(&team, &verified, true).is_some());
     end_access();
     assert!(enter(&team, &verified, true).is_none(), "an admin has unlinked it");
@@ -97,24 +102,28 @@ fn the_end_of_a_link_ends_its_sessions() {
     add(&team, "ann", Role::Editor);
     let ann = log_in(&team, "ann").expect("the password is right");
     let own = identity("1", None);
-    team.link_identity(&ann, &own).expect("she sent the password");
-    let (_, secret) = team.begin_session(&ann).expect("the session begins");
-    let by_password = team.session_caller(&secret).expect("the index answers").expect("the session exists");
+    team.logins().link_identity(&ann, &own).expect("she sent the password");
+    let (_, secret) = team.logins().begin_session(&ann).expect("the session begins");
+    let by_password =
+        team.logins().session_caller(&secret).expect("the index answers").expect("the session exists");
     let by_identity = enter(&team, &own, false).expect("it is linked");
-    let linked = team.user("ann").expect("she exists").record.identities;
+    let linked = team.records().user("ann").expect("she exists").record.identities;
     assert_eq!((linked.len(), &linked[0].label[..]), (1, "1 at the provider"));
-    assert_eq!(refusal(team.unlink_identity(&by_identity, &linked[0].id)), ErrorKind::Denied);
-    team.unlink_identity(&ann, &linked[0].id).expect("she sent the password");
-    assert!(team.is_current(&by_password) && !team.is_current(&by_identity));
+    assert_eq!(refusal(team.logins().unlink_identity(&by_identity, &linked[0].id)), ErrorKind::Denied);
+    team.logins().unlink_identity(&ann, &linked[0].id).expect("she sent the password");
+    assert!(team.callers().is_current(&by_password) && !team.callers().is_current(&by_identity));
     assert!(enter(&team, &own, false).is_none());
-    assert_eq!(refusal(team.unlink_identity(&ann, &linked[0].id)), ErrorKind::NotFound);
+    assert_eq!(refusal(team.logins().unlink_identity(&ann, &linked[0].id)), ErrorKind::NotFound);
 
-    team.link_identity(&ann, &own).expect("she sent the password");
+    team.logins().link_identity(&ann, &own).expect("she sent the password");
     let by_identity = enter(&team, &own, false).expect("it is linked");
-    let seen = team.user("ann").expect("she exists");
+    let seen = team.records().user("ann").expect("she exists");
     let change = UserChange { ends_tokens: true, ..UserChange::default() };
-    team.change_user(&operator(), &seen, change).expect("the account is changed");
-    assert!(team.is_current(&by_password) && !team.is_current(&by_identity), "an admin ended the link");
+    team.accounts().change(&operator(), &seen, change).expect("the account is changed");
+    assert!(
+        team.callers().is_current(&by_password) && !team.callers().is_current(&by_identity),
+        "an admin ended the link"
+    );
 }
 
 #[test]
@@ -123,13 +132,18 @@ fn a_new_password_can_end_all_links() {
     add(&team, "ann", Role::Editor);
     let own = identity("1", None);
     for (password, next, end_devices) in [(PASSWORD, "another one", false), ("another one", PASSWORD, true)] {
-        let ann = team.verify("ann", password).expect("the index answers").expect("the password is right");
-        team.link_identity(&ann, &own).expect("she sent the password");
+        let ann = team
+            .accounts()
+            .verify("ann", password)
+            .expect("the index answers")
+            .expect("the password is right");
+        team.logins().link_identity(&ann, &own).expect("she sent the password");
         let new = NewPassword { password: next.to_owned(), end_devices };
-        let (_, cookie) = team.begin_session_with(&own, false).expect("no refusal").expect("it is linked");
-        team.change_password(&ann, &new, Some(&cookie)).expect("the password is changed");
+        let (_, cookie) =
+            team.logins().begin_session_with(&own, false).expect("no refusal").expect("it is linked");
+        team.accounts().change_password(&ann, &new, Some(&cookie)).expect("the password is changed");
         assert!(
-            team.session_caller(&cookie).expect("the record is readable").is_some(),
+            team.logins().session_caller(&cookie).expect("the record is readable").is_some(),
             "she sent the password with it"
         );
         assert_eq!(enter(&team, &own, false).is_none(), end_devices);
@@ -144,14 +158,18 @@ fn a_new_user_of_a_provider_has_no_password() {
     for (name, kind) in
         [("admin", ErrorKind::Exists), ("ann", ErrorKind::Exists), ("b/n", ErrorKind::Invalid)]
     {
-        assert_eq!(refusal(team.sign_up_with(&own, name)), kind, "{name}");
+        assert_eq!(refusal(team.logins().sign_up_with(&own, name)), kind, "{name}");
     }
-    team.sign_up_with(&own, "ben").expect("the name is free");
-    assert_eq!(refusal(team.sign_up_with(&own, "eve")), ErrorKind::Exists, "the identity has a user");
+    team.logins().sign_up_with(&own, "ben").expect("the name is free");
+    assert_eq!(
+        refusal(team.logins().sign_up_with(&own, "eve")),
+        ErrorKind::Exists,
+        "the identity has a user"
+    );
     let ben = enter(&team, &own, false).expect("it is linked");
     assert_eq!((&ben.user[..], ben.server_role), ("ben", ServerRole::User));
-    assert_eq!(team.user("ben").expect("he exists").record.quota_bytes, Some(0));
+    assert_eq!(team.records().user("ben").expect("he exists").record.quota_bytes, Some(0));
     for guess in ["", PASSWORD] {
-        assert!(team.verify("ben", guess).expect("the hash is valid").is_none());
+        assert!(team.accounts().verify("ben", guess).expect("the hash is valid").is_none());
     }
 }

@@ -16,24 +16,24 @@ fn invite(team: &Team, by: &Caller, project: &str, role: Role, uses: u32) -> Str
 }
 
 fn make(team: &Team, by: &Caller, project: &str, new: NewInvite) -> Result<String> {
-    retry(|| team.make_invite(by, project, &new)?.commit()).map(|(_, secret)| secret)
+    retry(|| team.invites().make(by, project, &new)?.commit()).map(|(_, secret)| secret)
 }
 
 fn join(team: &Team, by: &Caller, secret: &str) -> Result<Member> {
-    retry(|| team.accept_invite(by, secret)?.commit()).map(|joined| joined.member)
+    retry(|| team.invites().accept(by, secret)?.commit()).map(|joined| joined.member)
 }
 
 fn sign_up(team: &Team, name: &str, secret: &str) -> Result<Member> {
     let new = SignUp::new(name.to_owned(), PASSWORD.to_owned(), None);
-    retry(|| team.sign_up(secret, &new)?.commit()).map(|joined| joined.member)
+    retry(|| team.invites().sign_up(secret, &new)?.commit()).map(|joined| joined.member)
 }
 
 fn open_invites(team: &Team, project: &str) -> Vec<Invite> {
-    team.invites(&operator(), project, None, 1000).expect("the invitations are readable").items
+    team.invites().list(&operator(), project, None, 1000).expect("the invitations are readable").items
 }
 
 fn member_count(team: &Team, project: &str) -> u64 {
-    team.listed(&operator(), project).expect("an admin sees it").project.record.members
+    team.projects().listed(&operator(), project).expect("an admin sees it").project.record.members
 }
 
 /// Returns how many invitations are stored, whether or not they can be accepted.
@@ -74,7 +74,7 @@ fn a_repeated_acceptance_takes_no_further_use() {
     assert_eq!(open_invites(&team, &project)[0].uses_left, 1);
     join(&team, &cat, &secret).expect("one use is left");
     join(&team, &ben, &secret).expect("he is still a member");
-    team.remove_member(&ann, &project, "ben").expect("an owner may");
+    team.members().remove(&ann, &project, "ben").expect("an owner may");
     assert_eq!(refusal(join(&team, &ben, &secret)), ErrorKind::NotFound);
 }
 
@@ -90,7 +90,7 @@ fn a_sign_up_happens_as_a_whole_or_not_at_all() {
         let after_crash = store.open().expect("the team opens");
         let ben = log_in(&after_crash, "ben");
         let has_joined =
-            ben.is_some_and(|ben| after_crash.check(&ben, &project, ProjectAction::Write).is_ok());
+            ben.is_some_and(|ben| after_crash.access().check(&ben, &project, ProjectAction::Write).is_ok());
         let uses_left = open_invites(&after_crash, &project)[0].uses_left;
         assert_eq!((has_joined, uses_left), (is_done, if is_done { 1 } else { 2 }), "{call:?}");
     }
@@ -120,7 +120,7 @@ fn each_invalid_invitation_gets_the_same_answer() {
     set_role(&team, &ann, &project, "ben", Role::Owner).expect("an owner may");
     let answers = |secret: &str| {
         let outcomes: [Result<()>; 3] = [
-            team.invitation(secret).map(drop),
+            team.invites().invitation(secret).map(drop),
             join(&team, &cat, secret).map(drop),
             sign_up(&team, "dan", secret).map(drop),
         ];
@@ -139,8 +139,8 @@ fn each_invalid_invitation_gets_the_same_answer() {
     assert_eq!(answers(&used), about_nothing, "used up");
     let removed = by(&ann);
     let id = open_invites(&team, &project)[0].id.clone();
-    assert_eq!(refusal(team.remove_invite(&ann, "home", &id)), ErrorKind::NotFound);
-    team.remove_invite(&ann, &project, &id).expect("an owner may");
+    assert_eq!(refusal(team.invites().remove(&ann, "home", &id)), ErrorKind::NotFound);
+    team.invites().remove(&ann, &project, &id).expect("an owner may");
     assert_eq!(answers(&removed), about_nothing, "removed");
     let of_former_owner = by(&ben);
     set_role(&team, &ann, &project, "ben", Role::Editor).expect("an owner may");
@@ -150,9 +150,9 @@ fn each_invalid_invitation_gets_the_same_answer() {
     assert_eq!(answers(&old), about_nothing, "ended");
 
     let last = by(&ann);
-    team.delete_project(&ann, &project).expect("an owner may");
+    team.projects().delete(&ann, &project).expect("an owner may");
     assert_eq!(answers(&last), about_nothing, "the project is deleted");
-    team.restore_project(&ann, &project).expect("an owner may");
+    team.projects().restore(&ann, &project).expect("an owner may");
     join(&team, &cat, &last).expect("the project is back");
 }
 
@@ -211,13 +211,17 @@ fn a_stranger_gets_projects_and_room_only_from_an_admin() {
     {
         let secret = invite(&team, maker, &project, Role::Editor, 1);
         sign_up(&team, name, &secret).expect("the invitation is valid");
-        assert_eq!(team.user(name).expect("the user exists").record.quota_bytes, quota_bytes, "{name}");
+        assert_eq!(
+            team.records().user(name).expect("the user exists").record.quota_bytes,
+            quota_bytes,
+            "{name}"
+        );
     }
     let ben = log_in(&team, "ben").expect("the password is right");
-    assert_eq!(refusal(team.add_project(&ben, new_project("mine"))), ErrorKind::QuotaExceeded);
+    assert_eq!(refusal(team.projects().add(&ben, new_project("mine"))), ErrorKind::QuotaExceeded);
     let own = add_project(&team, &Caller::operator("ben"), "mine").id;
     let store = |project: &str| {
-        let drive = team.enter(&ben, project, ProjectAction::Write).expect("he may write").drive;
+        let drive = team.access().enter(&ben, project, ProjectAction::Write).expect("he may write").drive;
         write(&drive, "file", 1)
     };
     assert_eq!(refusal(store(&own)), ErrorKind::QuotaExceeded);
@@ -249,7 +253,7 @@ fn invitations_go_with_their_maker_project_and_time() {
     store.clock.advance(8 * DAY);
     team.sweep().expect("nothing fails");
     assert_eq!(stored(&store), 1);
-    team.delete_project(&ann, &project).expect("an owner may");
+    team.projects().delete(&ann, &project).expect("an owner may");
     store.clock.advance(31 * DAY);
     team.sweep().expect("nothing fails");
     assert_eq!(stored(&store), 0);
@@ -263,9 +267,9 @@ fn the_audit_log_names_who_invited_and_who_joined() {
     let secret = invite(&team, &ann, &project.id, Role::Viewer, 2);
     let id = open_invites(&team, &project.id)[0].id.clone();
     sign_up(&team, "ben", &secret).expect("the invitation is valid");
-    team.remove_invite(&ann, &project.id, &id).expect("an owner may");
+    team.invites().remove(&ann, &project.id, &id).expect("an owner may");
     let filter = AuditFilter { project: Some(project.number), ..AuditFilter::default() };
-    let events = team.audit(&ann, &filter, None, 1000).expect("an owner sees them").items;
+    let events = team.audit().list(&ann, &filter, None, 1000).expect("an owner sees them").items;
     let mut events: Vec<_> =
         events.iter().map(|event| (&event.event[..], &event.actor[..], &event.object[..])).collect();
     events.sort_unstable();

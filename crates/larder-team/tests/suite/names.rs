@@ -6,7 +6,7 @@ use larder_team::{Caller, ProjectAction, Team};
 
 /// Returns the names and ids under which `by` sees the projects in use, or the deleted ones.
 fn seen(team: &Team, by: &Caller, is_deleted: bool) -> Vec<(String, String)> {
-    let page = team.projects(by, is_deleted, None, 1000).expect("the projects are readable");
+    let page = team.projects().list(by, is_deleted, None, 1000).expect("the projects are readable");
     let mut seen: Vec<_> = page.items.into_iter().map(|seen| (seen.name, seen.project.record.id)).collect();
     seen.sort();
     seen
@@ -19,7 +19,7 @@ fn a_new_project_takes_the_name_of_a_deleted_one() {
     let [first, second, third] = [(); 3].map(|()| {
         let id = add_project(&team, &ann, "photos").id;
         set_role(&team, &ann, &id, "ben", Role::Editor).expect("the member is added");
-        team.delete_project(&ann, &id).expect("an owner may");
+        team.projects().delete(&ann, &id).expect("an owner may");
         id
     });
     // A request finds each of them by one name.
@@ -28,18 +28,18 @@ fn a_new_project_takes_the_name_of_a_deleted_one() {
     assert_eq!(seen(&team, &ann, true), deleted);
 
     let present = add_project(&team, &ann, "photos").id;
-    team.restore_project(&ann, &first).expect("an owner may");
+    team.projects().restore(&ann, &first).expect("an owner may");
     for member in [&ann, &ben] {
         let names = seen(&team, member, false);
         assert!(names.iter().any(|(_, id)| *id == first), "{names:?}");
         for (name, id) in names {
-            let entered = team.enter(member, &name, ProjectAction::Read).expect("a member may");
+            let entered = team.access().enter(member, &name, ProjectAction::Read).expect("a member may");
             assert_eq!(entered.id, id, "{name}");
         }
     }
     assert!(seen(&team, &ann, false).contains(&named("photos", &present)), "the new one keeps its name");
     assert_eq!(seen(&team, &ben, false), [named("photos", &first)], "he is in no other one");
-    team.delete_project(&ann, &present).expect("an owner may");
+    team.projects().delete(&ann, &present).expect("an owner may");
     assert_eq!(seen(&team, &ann, false), [named("photos", &first)]);
-    assert_eq!(refusal(team.enter(&ann, &present, ProjectAction::Read)), ErrorKind::NotFound);
+    assert_eq!(refusal(team.access().enter(&ann, &present, ProjectAction::Read)), ErrorKind::NotFound);
 }

@@ -1,5 +1,7 @@
 //! Projects are opened, listed, deleted, restored and purged.
 
+mod history;
+
 use crate::support::{
     DAY, SECOND, Store, add_project, log_in, new_project, operator, refusal, set_role, team, user, users,
     write,
@@ -13,8 +15,8 @@ use larder_store::kv::Kv;
 use larder_store::memory::MemoryProjects;
 use larder_store::{Catalog, ChunkStore, Durability, Op, ProjectStore};
 use larder_team::{
-    AuditFilter, Caller, HOME, ListedProject, NewProject, NewToken, Project, ProjectAction, ProjectChange,
-    ProjectHandle, Scopes, ServerRole, Team, retry,
+    Caller, HOME, ListedProject, NewProject, NewToken, ProjectAction, ProjectHandle, Scopes, ServerRole,
+    Team, retry,
 };
 use std::sync::Arc;
 
@@ -22,7 +24,8 @@ fn listed(team: &Team, by: &Caller, is_deleted: bool) -> Vec<ListedProject> {
     let mut all = Vec::new();
     let mut after = None;
     loop {
-        let page = team.projects(by, is_deleted, after.as_ref(), 2).expect("the projects are readable");
+        let page =
+            team.projects().list(by, is_deleted, after.as_ref(), 2).expect("the projects are readable");
         all.extend(page.items);
         if page.next.is_none() {
             return all;
@@ -33,13 +36,6 @@ fn listed(team: &Team, by: &Caller, is_deleted: bool) -> Vec<ListedProject> {
 
 fn ids(listed: &[ListedProject]) -> Vec<&str> {
     listed.iter().map(|listed| &listed.project.record.id[..]).collect()
-}
-
-/// Changes how many days the history of a project is kept.
-fn change_history(team: &Team, by: &Caller, id: &str, history_days: Option<u32>) -> Project {
-    let change = ProjectChange { history_days: Some(history_days), ..ProjectChange::default() };
-    let changed = retry(|| team.change_project(by, &team.listed(by, id)?.project, change.clone()));
-    changed.expect("an owner may").record
 }
 
 fn folder(entered: &ProjectHandle) -> Vec<String> {
@@ -54,7 +50,7 @@ fn each_project_has_a_drive_of_its_own() {
     let [ann] = users(&team, ["ann"]);
     let made = ["work", "photos"].map(|name| add_project(&team, &ann, name));
     let enter = |team: &Team, name: &str| {
-        team.enter(&ann, name, ProjectAction::Write).expect("she may enter the project")
+        team.access().enter(&ann, name, ProjectAction::Write).expect("she may enter the project")
     };
     for project in &made {
         write(&enter(&team, &project.id).drive, &project.name, 5).expect("the file is stored");
@@ -76,20 +72,20 @@ fn a_warm_request_reads_no_record() {
     let (team, store) = team();
     let [ann] = users(&team, ["ann"]);
     let project = add_project(&team, &ann, "work");
-    let made = retry(|| team.make_token(&ann, NewToken::device("laptop"))?.commit());
+    let made = retry(|| team.tokens().make(&ann, NewToken::device("laptop"))?.commit());
     let (_, secret) = made.expect("the token is made");
     let request = || -> Result<Option<ProjectHandle>> {
-        let caller = team.token_caller(&secret)?.expect("the token is known");
-        assert!(team.still_permits(&caller, project.number, ProjectAction::Write));
-        assert_eq!(team.visible_projects(&caller)?.len(), 1);
-        team.try_enter(&caller, "work", ProjectAction::Write)
+        let caller = team.callers().token_caller(&secret)?.expect("the token is known");
+        assert!(team.access().still_permits(&caller, project.number, ProjectAction::Write));
+        assert_eq!(team.access().visible_projects(&caller)?.len(), 1);
+        team.access().try_enter(&caller, "work", ProjectAction::Write)
     };
     assert!(request().expect("she may").is_none(), "the drive is not open yet");
-    team.enter(&ann, "work", ProjectAction::Write).expect("she may");
+    team.access().enter(&ann, "work", ProjectAction::Write).expect("she may");
     store.faults.fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Corrupt);
     let entered = request().expect("nothing is read").expect("the drive is open");
     assert_eq!((entered.number, entered.role), (project.number, Role::Owner));
-    assert!(team.enter(&ann, &project.id, ProjectAction::Write).is_ok());
+    assert!(team.access().enter(&ann, &project.id, ProjectAction::Write).is_ok());
 }
 
 #[test]
@@ -98,31 +94,34 @@ fn a_deleted_project_can_be_restored_for_30_days() {
     let [ann, ben] = users(&team, ["ann", "ben"]);
     let project = add_project(&team, &ann, "work").id;
     set_role(&team, &ann, &project, "ben", Role::Editor).expect("an owner may");
-    write(&team.enter(&ann, "work", ProjectAction::Write).expect("she may enter").drive, "file", 5)
+    write(&team.access().enter(&ann, "work", ProjectAction::Write).expect("she may enter").drive, "file", 5)
         .expect("the file is stored");
-    assert_eq!(refusal(team.delete_project(&ben, "work")), ErrorKind::Denied);
+    assert_eq!(refusal(team.projects().delete(&ben, "work")), ErrorKind::Denied);
 
     let purge_at = Timestamp(store.clock.now().0 + 30 * DAY);
-    assert_eq!(team.delete_project(&ann, "work").expect("an owner may"), purge_at);
+    assert_eq!(team.projects().delete(&ann, "work").expect("an owner may"), purge_at);
     store.clock.advance(29 * DAY);
     team.sweep().expect("nothing fails");
-    assert_eq!(team.delete_project(&ann, &project).expect("the request may be repeated"), purge_at);
-    assert_eq!(refusal(team.enter(&ann, &project, ProjectAction::Read)), ErrorKind::NotFound);
+    assert_eq!(team.projects().delete(&ann, &project).expect("the request may be repeated"), purge_at);
+    assert_eq!(refusal(team.access().enter(&ann, &project, ProjectAction::Read)), ErrorKind::NotFound);
     assert!(
-        team.visible_projects(&ann).expect("the projects are readable").is_empty()
+        team.access().visible_projects(&ann).expect("the projects are readable").is_empty()
             && listed(&team, &ann, false).is_empty()
     );
     assert_eq!(ids(&listed(&team, &ann, true)), [&project[..]]);
 
-    assert_eq!(refusal(team.restore_project(&ben, "work")), ErrorKind::Denied);
+    assert_eq!(refusal(team.projects().restore(&ben, "work")), ErrorKind::Denied);
     for _ in 0..2 {
-        team.restore_project(&ann, "work").expect("an owner may");
-        assert_eq!(folder(&team.enter(&ben, "work", ProjectAction::Read).expect("a member may")), ["file"]);
+        team.projects().restore(&ann, "work").expect("an owner may");
+        assert_eq!(
+            folder(&team.access().enter(&ben, "work", ProjectAction::Read).expect("a member may")),
+            ["file"]
+        );
     }
     store.clock.advance(2 * DAY);
     team.sweep().expect("nothing fails");
-    assert!(team.enter(&ben, "work", ProjectAction::Read).is_ok());
-    assert_eq!(refusal(team.delete_project(&operator(), HOME)), ErrorKind::Denied);
+    assert!(team.access().enter(&ben, "work", ProjectAction::Read).is_ok());
+    assert_eq!(refusal(team.projects().delete(&operator(), HOME)), ErrorKind::Denied);
 }
 
 /// Projects in a log that has lost records.
@@ -151,14 +150,17 @@ fn a_damaged_log_purges_no_project() {
     let (team, store) = team();
     let [ann] = users(&team, ["ann"]);
     let id = add_project(&team, &ann, "work").id;
-    write(&team.enter(&ann, "work", ProjectAction::Write).expect("she may enter").drive, "file", 5)
+    write(&team.access().enter(&ann, "work", ProjectAction::Write).expect("she may enter").drive, "file", 5)
         .expect("the file is stored");
-    team.delete_project(&ann, "work").expect("an owner may");
+    team.projects().delete(&ann, "work").expect("an owner may");
     store.clock.advance(31 * DAY);
     let team = store.open_over(Arc::new(DamagedLog(store.projects.clone()))).expect("the team opens");
     assert_eq!(refusal(team.sweep()), ErrorKind::Corrupt);
-    team.restore_project(&ann, &id).expect("it is still there");
-    assert_eq!(folder(&team.enter(&ann, "work", ProjectAction::Read).expect("she may enter")), ["file"]);
+    team.projects().restore(&ann, &id).expect("it is still there");
+    assert_eq!(
+        folder(&team.access().enter(&ann, "work", ProjectAction::Read).expect("she may enter")),
+        ["file"]
+    );
     team.sweep().expect("no project is due");
 }
 
@@ -168,8 +170,12 @@ fn a_purged_project_leaves_no_key() {
     let [ann] = users(&team, ["ann"]);
     let [work, photos] = ["work", "photos"].map(|name| add_project(&team, &ann, name));
     for project in [&work, &photos] {
-        write(&team.enter(&ann, &project.id, ProjectAction::Write).expect("she may enter").drive, "file", 5)
-            .expect("the file is stored");
+        write(
+            &team.access().enter(&ann, &project.id, ProjectAction::Write).expect("she may enter").drive,
+            "file",
+            5,
+        )
+        .expect("the file is stored");
     }
     // Those of projects besides `home` have the top bit set, and then the number.
     let keys_of = |project: ProjectNumber| {
@@ -178,12 +184,15 @@ fn a_purged_project_leaves_no_key() {
         all.iter().filter(|(key, _)| key[0] >= 0x80 && key[1..5] == number).count()
     };
     assert!(keys_of(work.number) > 0);
-    team.delete_project(&ann, "work").expect("an owner may");
+    team.projects().delete(&ann, "work").expect("an owner may");
     store.clock.advance(30 * DAY + SECOND);
     team.sweep().expect("the purge begins");
-    assert_eq!((keys_of(work.number), team.project_id(work.number).expect("the index answers")), (0, None));
-    assert_eq!(refusal(team.restore_project(&ann, &work.id)), ErrorKind::NotFound);
-    assert_eq!(refusal(team.restore_project(&operator(), &work.id)), ErrorKind::NotFound);
+    assert_eq!(
+        (keys_of(work.number), team.projects().id_of(work.number).expect("the index answers")),
+        (0, None)
+    );
+    assert_eq!(refusal(team.projects().restore(&ann, &work.id)), ErrorKind::NotFound);
+    assert_eq!(refusal(team.projects().restore(&operator(), &work.id)), ErrorKind::NotFound);
     assert!(listed(&team, &operator(), true).is_empty() && listed(&team, &ann, true).is_empty());
     assert_eq!(team.records().guard("projects").expect("the record is readable").record.count, 2);
     team.sweep().expect("the purge ends");
@@ -193,72 +202,9 @@ fn a_purged_project_leaves_no_key() {
 
     let again = add_project(&team, &ann, "work");
     assert!(again.number > photos.number, "numbers are not used again");
-    assert!(folder(&team.enter(&ann, "work", ProjectAction::Read).expect("she may enter")).is_empty());
-}
-
-#[test]
-fn each_project_keeps_its_history_as_long_as_it_says() {
-    let (team, store) = team();
-    let [ann] = users(&team, ["ann"]);
-    let new = NewProject { history_days: Some(1), ..new_project("short") };
-    team.add_project(&ann, new).and_then(|added| added.commit()).expect("the project is added");
-    add_project(&team, &ann, "long");
-    for name in ["short", "long"] {
-        let drive = team.enter(&ann, name, ProjectAction::Write).expect("she may enter the project").drive;
-        for len in [5, 6] {
-            write(&drive, "file", len).expect("the file is stored");
-        }
-    }
-    let purged = || team.maintain_projects().expect("the history is purged");
-    assert_eq!(purged(), 0);
-    store.clock.advance(2 * DAY);
-    assert_eq!((purged(), purged()), (1, 0));
-    store.clock.advance(30 * DAY);
-    assert_eq!((purged(), purged()), (1, 0));
-}
-
-#[test]
-fn an_open_project_follows_a_new_length_of_its_history() {
-    let (team, _) = team();
-    let [ann] = users(&team, ["ann"]);
-    let id = add_project(&team, &ann, "work").id;
-    let drive = team.enter(&ann, &id, ProjectAction::Write).expect("she may enter the project").drive;
-    assert_eq!(drive.history_ns(), team.home().history_ns());
-    change_history(&team, &ann, &id, Some(90));
-    assert_eq!(drive.history_ns(), 90 * DAY);
-}
-
-#[test]
-fn a_shorter_history_can_be_undone_for_7_days() {
-    let (team, store) = team();
-    let [ann] = users(&team, ["ann"]);
-    let Project { id, number, .. } = add_project(&team, &ann, "work");
-    let drive = team.enter(&ann, &id, ProjectAction::Write).expect("she may enter the project").drive;
-    for len in [5, 6] {
-        write(&drive, "file", len).expect("the file is stored");
-    }
-    store.clock.advance(2 * DAY);
-    let purged = || team.maintain_projects().expect("the history is purged");
-    let set = |days| change_history(&team, &ann, &id, days).former_history.map(|former| former.until);
-    let until = Some(Timestamp(store.clock.now().0 + 7 * DAY));
-    assert_eq!(set(Some(0)), until);
-    let filter = AuditFilter { project: Some(number), ..AuditFilter::default() };
-    let events = team.audit(&ann, &filter, None, 1).expect("an owner may see them").items;
-    assert_eq!((&events[0].event[..], events[0].purge_at), ("project-changed", until));
-
-    store.clock.advance(6 * DAY);
-    assert_eq!((set(Some(0)), purged()), (until, 0), "a repetition changes nothing");
-    assert_eq!(set(None), None);
-    store.clock.advance(2 * DAY);
-    assert_eq!(purged(), 0, "it was undone");
-
-    assert!(set(Some(5)).is_some());
-    store.clock.advance(6 * DAY);
-    assert_eq!((set(Some(1)), purged()), (Some(Timestamp(store.clock.now().0 + 7 * DAY)), 0));
-    store.clock.advance(7 * DAY);
-    assert_eq!((purged(), drive.history_ns()), (1, DAY));
-    let listed = team.listed(&ann, &id).expect("she sees the project").project.record;
-    assert_eq!((listed.history_days, listed.former_history), (Some(1), None));
+    assert!(
+        folder(&team.access().enter(&ann, "work", ProjectAction::Read).expect("she may enter")).is_empty()
+    );
 }
 
 #[test]
@@ -266,10 +212,11 @@ fn projects_forget_former_devices() {
     let (team, _) = team();
     let [ann] = users(&team, ["ann"]);
     add_project(&team, &ann, "work");
-    let drive = team.enter(&ann, "work", ProjectAction::Write).expect("she may enter the project").drive;
+    let drive =
+        team.access().enter(&ann, "work", ProjectAction::Write).expect("she may enter the project").drive;
     let device = |name: &str| {
-        let (token, _) =
-            retry(|| team.make_token(&ann, NewToken::device(name))?.commit()).expect("the device is added");
+        let (token, _) = retry(|| team.tokens().make(&ann, NewToken::device(name))?.commit())
+            .expect("the device is added");
         token.id
     };
     let [lost, present] = ["lost", "present"].map(device);
@@ -281,8 +228,8 @@ fn projects_forget_former_devices() {
     let actor = Actor::new(Door::Api, 0, 0, "ann");
     let ops = all.iter().cloned().map(set).collect();
     drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("the records are stored");
-    team.remove_token(&ann, &lost).expect("the token is removed");
-    team.maintain_projects().expect("the records are removed");
+    team.tokens().remove(&ann, &lost).expect("the token is removed");
+    team.drives().maintain_projects().expect("the records are removed");
     let left = |(table, key): &(RawTable, Vec<u8>)| {
         drive.catalog().record(*table, key).expect("the record is readable").is_some()
     };
@@ -295,16 +242,16 @@ fn a_clock_that_was_behind_purges_no_project() {
     let [ann] = users(&team, ["ann"]);
     add_project(&team, &ann, "work");
     store.clock.jump(-400 * DAY);
-    team.delete_project(&ann, "work").expect("an owner may");
+    team.projects().delete(&ann, "work").expect("an owner may");
     store.clock.jump(400 * DAY);
     team.sweep().expect("nothing fails");
-    team.restore_project(&ann, "work").expect("it was deleted just now");
-    assert!(team.enter(&ann, "work", ProjectAction::Read).is_ok());
+    team.projects().restore(&ann, "work").expect("it was deleted just now");
+    assert!(team.access().enter(&ann, "work", ProjectAction::Read).is_ok());
     // Nor does one that is ahead.
-    team.delete_project(&ann, "work").expect("an owner may");
+    team.projects().delete(&ann, "work").expect("an owner may");
     store.clock.jump(400 * DAY);
     team.sweep().expect("nothing fails");
-    team.restore_project(&ann, "work").expect("it was deleted just now");
+    team.projects().restore(&ann, "work").expect("it was deleted just now");
 }
 
 #[test]
@@ -315,7 +262,7 @@ fn a_name_is_free_once_its_user_left_all_projects() {
     for project in &projects {
         set_role(&team, &ann, project, "ben", Role::Owner).expect("an owner may");
     }
-    let drive = team.enter(&ben, "c", ProjectAction::Write).expect("he may write").drive;
+    let drive = team.access().enter(&ben, "c", ProjectAction::Write).expect("he may write").drive;
     let request = LockRequest {
         root: NodeId::ROOT,
         deep: true,
@@ -325,17 +272,17 @@ fn a_name_is_free_once_its_user_left_all_projects() {
     };
     drive.locks().acquire(&drive, &Actor::new(Door::Dav, 0, 0, "ben"), request).expect("it is free");
 
-    let add = || team.add_user(&operator(), user("ben", ServerRole::User, None))?.commit();
+    let add = || team.accounts().add(&operator(), user("ben", ServerRole::User, None))?.commit();
     // The disk fails after the first commits, in which he loses his access and leaves a project.
     store.faults.fail(StoreCall::Commit, 2, u64::MAX, ErrorKind::Unavailable);
     assert_eq!(refusal(team.remove_user(&operator(), "ben")), ErrorKind::Unavailable);
     store.faults.heal();
-    assert!(!team.still_permits(&ben, ProjectNumber::HOME, ProjectAction::Describe));
+    assert!(!team.access().still_permits(&ben, ProjectNumber::HOME, ProjectAction::Describe));
     assert_eq!(refusal(add()), ErrorKind::Exists);
     team.sweep().expect("the removal ends");
     add().expect("the name is free");
     for project in &projects {
-        let members = team.members(&ann, project, None, 1000).expect("the members are readable").items;
+        let members = team.members().list(&ann, project, None, 1000).expect("the members are readable").items;
         assert_eq!(members.iter().map(|member| &member.user[..]).collect::<Vec<_>>(), ["ann"]);
     }
     assert!(drive.locks().covering(&drive, NodeId::ROOT).expect("the locks are readable").is_empty());
@@ -346,21 +293,24 @@ fn admins_see_projects_but_not_their_files() {
     let (team, _) = team();
     let [ann] = users(&team, ["ann"]);
     let project = add_project(&team, &ann, "work").id;
-    let added = team.add_user(&operator(), user("eve", ServerRole::Admin, None));
+    let added = team.accounts().add(&operator(), user("eve", ServerRole::Admin, None));
     added.and_then(|added| added.commit()).expect("the user is added");
     let eve = log_in(&team, "eve").expect("the password is right");
     assert_eq!(ids(&listed(&team, &eve, false)), [HOME, &project[..]]);
-    let seen = team.listed(&eve, &project).expect("an admin sees it");
+    let seen = team.projects().listed(&eve, &project).expect("an admin sees it");
     assert_eq!((&seen.name[..], seen.role), ("work", None));
-    assert_eq!(refusal(team.enter(&eve, &project, ProjectAction::Read)), ErrorKind::NotFound);
+    assert_eq!(refusal(team.access().enter(&eve, &project, ProjectAction::Read)), ErrorKind::NotFound);
     assert_eq!(
-        refusal(team.enter(&eve, "work", ProjectAction::Describe)),
+        refusal(team.access().enter(&eve, "work", ProjectAction::Describe)),
         ErrorKind::NotFound,
         "a name of ann's"
     );
-    assert_eq!(team.enter(&eve, &project, ProjectAction::Manage).expect("she may").role, Role::Viewer);
+    assert_eq!(
+        team.access().enter(&eve, &project, ProjectAction::Manage).expect("she may").role,
+        Role::Viewer
+    );
     set_role(&team, &eve, &project, "eve", Role::Viewer).expect("she may add herself");
-    assert!(team.enter(&eve, "work", ProjectAction::Read).is_ok());
+    assert!(team.access().enter(&eve, "work", ProjectAction::Read).is_ok());
 }
 
 #[test]
@@ -368,15 +318,15 @@ fn invalid_projects_are_refused() {
     let (team, _) = team();
     let [ann] = users(&team, ["ann"]);
     for name in [" ", " work", "work ", "a\nb", "a\u{7f}", &"x".repeat(101)] {
-        assert_eq!(refusal(team.add_project(&ann, new_project(name))), ErrorKind::Invalid, "{name:?}");
+        assert_eq!(refusal(team.projects().add(&ann, new_project(name))), ErrorKind::Invalid, "{name:?}");
     }
     let limited = NewProject { quota_bytes: Some(1), ..new_project("work") };
-    assert_eq!(refusal(team.add_project(&ann, limited)), ErrorKind::Denied);
+    assert_eq!(refusal(team.projects().add(&ann, limited)), ErrorKind::Denied);
     let reader = Caller { scopes: Scopes::Read, ..ann.clone() };
     let bound = Caller { only: Some(ProjectNumber::HOME), ..ann.clone() };
     for caller in [reader, bound] {
-        assert_eq!(refusal(team.add_project(&caller, new_project("work"))), ErrorKind::Denied);
+        assert_eq!(refusal(team.projects().add(&caller, new_project("work"))), ErrorKind::Denied);
     }
-    assert_eq!(refusal(team.add_project(&operator(), new_project("work"))), ErrorKind::NotFound);
+    assert_eq!(refusal(team.projects().add(&operator(), new_project("work"))), ErrorKind::NotFound);
     assert!(listed(&team, &ann, false).is_empty());
 }

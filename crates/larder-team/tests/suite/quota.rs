@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 /// Sets the quota of a user.
 fn limit_user(team: &Team, name: &str, bytes: u64) {
     let change = UserChange { quota_bytes: Some(Some(bytes)), ..UserChange::default() };
-    let changed = retry(|| team.change_user(&operator(), &team.user(name)?, change.clone()));
+    let changed = retry(|| team.accounts().change(&operator(), &team.records().user(name)?, change.clone()));
     changed.expect("the quota is changed");
 }
 
@@ -19,8 +19,8 @@ fn limit_user(team: &Team, name: &str, bytes: u64) {
 pub fn limit_project(team: &Team, id: &str, bytes: Option<u64>) {
     let change = ProjectChange { quota_bytes: Some(bytes), ..ProjectChange::default() };
     let changed = retry(|| {
-        let seen = team.listed(&operator(), id)?.project;
-        team.change_project(&operator(), &seen, change.clone())
+        let seen = team.projects().listed(&operator(), id)?.project;
+        team.projects().change(&operator(), &seen, change.clone())
     });
     changed.expect("the quota is changed");
 }
@@ -33,7 +33,7 @@ fn projects_share_the_quota_of_their_payer() {
     // A second later, the other projects are counted again.
     let enter = |project: &str| {
         store.clock.advance(SECOND);
-        team.enter(&ann, project, ProjectAction::Write).expect("she may enter the project").drive
+        team.access().enter(&ann, project, ProjectAction::Write).expect("she may enter the project").drive
     };
     let quota = |project: &str| enter(project).size_limit().expect("the records are readable");
     assert_eq!(quota(&work), NO_QUOTA);
@@ -43,14 +43,14 @@ fn projects_share_the_quota_of_their_payer() {
     assert_eq!((quota(&work), quota(&photos)), (100, 40));
     assert_eq!(refusal(write(&enter(&photos), "file", 41)), ErrorKind::QuotaExceeded);
     write(&enter(&photos), "file", 40).expect("it fits");
-    assert_eq!((quota(&work), team.used_by("ann").expect("the record is readable")), (60, 100));
+    assert_eq!((quota(&work), team.drives().used_by("ann").expect("the record is readable")), (60, 100));
     limit_project(&team, &photos, Some(30));
     assert_eq!(quota(&photos), 30);
     limit_project(&team, &photos, None);
     assert_eq!(quota(&photos), 40);
     // A deleted project does not count.
-    team.delete_project(&ann, &work).expect("an owner may");
-    assert_eq!((quota(&photos), team.used_by("ann").expect("the record is readable")), (100, 40));
+    team.projects().delete(&ann, &work).expect("an owner may");
+    assert_eq!((quota(&photos), team.drives().used_by("ann").expect("the record is readable")), (100, 40));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn the_size_of_huge_projects_is_never_too_small() {
     let huge = huge.to_head(|_, _| Ok(())).expect("the head is built");
     for project in ["work", "photos"] {
         let project = add_project(&team, &ann, project).id;
-        let drive = team.enter(&ann, &project, ProjectAction::Write).expect("she may enter").drive;
+        let drive = team.access().enter(&ann, &project, ProjectAction::Write).expect("she may enter").drive;
         for name in ["a", "b"] {
             let node = NewNode {
                 id: drive.catalog().new_id().expect("an id is reserved"),
@@ -86,7 +86,7 @@ fn the_size_of_huge_projects_is_never_too_small() {
             made.expect("the file is created");
         }
     }
-    assert_eq!(team.used_by("ann").expect("the record is readable"), u64::MAX);
+    assert_eq!(team.drives().used_by("ann").expect("the record is readable"), u64::MAX);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn members_see_nothing_of_the_payers_other_projects() {
     limit_user(&team, "ann", 100);
     let enter = |by: &Caller, project: &str| {
         store.clock.advance(SECOND);
-        team.enter(by, project, ProjectAction::Write).expect("the user is a member")
+        team.access().enter(by, project, ProjectAction::Write).expect("the user is a member")
     };
     let seen = |by: &Caller| {
         let ProjectHandle { drive, seen_by, .. } = enter(by, &photos.id);
@@ -128,12 +128,13 @@ fn no_request_waits_for_a_quota() {
     let [ann] = users(&team, ["ann"]);
     for name in ["work", "photos"] {
         add_project(&team, &ann, name);
-        team.enter(&ann, name, ProjectAction::Write).expect("she may enter the project");
+        team.access().enter(&ann, name, ProjectAction::Write).expect("she may enter the project");
     }
     limit_user(&team, "ann", 100);
     store.clock.advance(SECOND);
     // Otherwise, the request would have to wait on another thread.
-    let entered = team.try_enter(&ann, "work", ProjectAction::Write).expect("she may enter the project");
+    let entered =
+        team.access().try_enter(&ann, "work", ProjectAction::Write).expect("she may enter the project");
     assert_eq!(entered.expect("the drive is open").drive.size_limit().expect("the record is readable"), 100);
 }
 
@@ -145,6 +146,6 @@ fn home_has_a_quota_of_its_own() {
     let team = store.open().expect("the team opens again");
     assert_eq!(team.home().quota().load(Ordering::Relaxed), 50);
     let renamed = ProjectChange { history_days: Some(Some(1)), ..ProjectChange::default() };
-    let seen = team.listed(&operator(), HOME).expect("an admin sees it").project;
-    assert_eq!(refusal(team.change_project(&operator(), &seen, renamed)), ErrorKind::Denied);
+    let seen = team.projects().listed(&operator(), HOME).expect("an admin sees it").project;
+    assert_eq!(refusal(team.projects().change(&operator(), &seen, renamed)), ErrorKind::Denied);
 }

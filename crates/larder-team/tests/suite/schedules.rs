@@ -19,9 +19,9 @@ const MINUTE: i64 = 60 * SECOND;
 /// Makes a device of `user`, and returns it as a caller.
 fn device(team: &Team, user: &str) -> Caller {
     let by = log_in(team, user).expect("the password is right");
-    let made = retry(|| team.make_token(&by, NewToken::device("laptop"))?.commit());
+    let made = retry(|| team.tokens().make(&by, NewToken::device("laptop"))?.commit());
     let (_, secret) = made.expect("the device is made");
-    team.token_caller(&secret).expect("the record is readable").expect("the token is known")
+    team.callers().token_caller(&secret).expect("the record is readable").expect("the token is known")
 }
 
 fn id(device: &Caller) -> &str {
@@ -43,7 +43,7 @@ fn daily(device: &Caller) -> NewSchedule {
 }
 
 fn make(team: &Team, by: &Caller, new: &NewSchedule) -> Schedule {
-    retry(|| team.make_schedule(by, new)?.commit()).expect("the schedule is made")
+    retry(|| team.schedules().make(by, new)?.commit()).expect("the schedule is made")
 }
 
 /// Returns a team with a device that has a daily schedule, at midnight.
@@ -56,7 +56,7 @@ fn scheduled() -> (Arc<Team>, Store, Caller, Schedule) {
 }
 
 fn claim(team: &Team, by: &Caller) -> Option<ClaimedRun> {
-    team.claim_run(Some(by)).expect("the schedules are readable").run
+    team.schedules().claim_run(Some(by)).expect("the schedules are readable").run
 }
 
 /// Returns the report that a run has ended, with or without an error.
@@ -72,12 +72,13 @@ fn running(run: &ClaimedRun) -> RunReport {
 }
 
 fn events(team: &Team, name: &str) -> Vec<AuditEntry> {
-    let all = team.audit(&operator(), &AuditFilter::default(), None, 1000).expect("the log is readable");
+    let all =
+        team.audit().list(&operator(), &AuditFilter::default(), None, 1000).expect("the log is readable");
     all.items.into_iter().filter(|entry| entry.event == name).collect()
 }
 
 fn only(team: &Team, by: &Caller) -> Schedule {
-    let mut all = team.schedules(by, false, None, 10).expect("the schedules are readable").items;
+    let mut all = team.schedules().list(by, false, None, 10).expect("the schedules are readable").items;
     assert_eq!(all.len(), 1);
     all.remove(0)
 }
@@ -94,7 +95,9 @@ fn a_due_run_has_one_runner_in_any_race() {
             threads.into_iter().filter_map(|thread| thread.join().expect("no panic")).collect()
         });
         assert_eq!(claimed.len(), 1, "on day {day}");
-        team.report_run(Some(&laptop), &schedule.id, &over(&claimed[0], None, false)).expect("it is over");
+        team.schedules()
+            .report_run(Some(&laptop), &schedule.id, &over(&claimed[0], None, false))
+            .expect("it is over");
         store.clock.advance(22 * HOUR);
     }
 }
@@ -104,7 +107,7 @@ fn a_run_continues_after_the_death_of_its_runner() {
     let (team, store, laptop, schedule) = scheduled();
     store.clock.advance(2 * HOUR);
     let first = claim(&team, &laptop).expect("a run");
-    let report = |run: &ClaimedRun| team.report_run(Some(&laptop), &schedule.id, &running(run));
+    let report = |run: &ClaimedRun| team.schedules().report_run(Some(&laptop), &schedule.id, &running(run));
     for _ in 0..10 {
         store.clock.advance(4 * MINUTE);
         report(&first).expect("it goes on");
@@ -125,18 +128,21 @@ fn a_disabled_schedule_cancels_its_run() {
     let (team, store, laptop, schedule) = scheduled();
     store.clock.advance(2 * HOUR);
     let run = claim(&team, &laptop).expect("a run");
-    let disabled = team.switch_schedule(&laptop, &schedule.id, false).expect("it is disabled");
+    let disabled = team.schedules().switch(&laptop, &schedule.id, false).expect("it is disabled");
     assert_eq!((disabled.next_run, disabled.next_runs(5)), (None, Vec::new()));
     let recorded = events(&team, "schedule-failed");
     assert_eq!((recorded.len(), &recorded[0].outcome), (1, &disabled.last.map(|last| last.outcome)));
-    assert_eq!(refusal(team.report_run(Some(&laptop), &schedule.id, &running(&run))), ErrorKind::NotFound);
-    assert_eq!(refusal(team.hurry_schedule(&laptop, &schedule.id)), ErrorKind::Denied);
+    assert_eq!(
+        refusal(team.schedules().report_run(Some(&laptop), &schedule.id, &running(&run))),
+        ErrorKind::NotFound
+    );
+    assert_eq!(refusal(team.schedules().hurry(&laptop, &schedule.id)), ErrorKind::Denied);
     store.clock.advance(3 * DAY);
     assert!(claim(&team, &laptop).is_none());
-    let enabled = team.switch_schedule(&laptop, &schedule.id, true).expect("it is enabled");
+    let enabled = team.schedules().switch(&laptop, &schedule.id, true).expect("it is enabled");
     assert_eq!(enabled.next_runs(5).len(), 5);
     assert!(claim(&team, &laptop).is_none(), "it makes up for nothing");
-    retry(|| team.hurry_schedule(&laptop, &schedule.id)?.commit()).expect("it starts by hand");
+    retry(|| team.schedules().hurry(&laptop, &schedule.id)?.commit()).expect("it starts by hand");
     assert!(claim(&team, &laptop).is_some());
 }
 
@@ -150,7 +156,7 @@ fn a_failed_run_is_tried_again_with_longer_waits() {
         assert!(attempts <= 12, "it is tried forever");
         store.clock.advance(20 * MINUTE);
         let report = over(&run, Some("the disk is full"), true);
-        team.report_run(Some(&laptop), &schedule.id, &report).expect("it is recorded");
+        team.schedules().report_run(Some(&laptop), &schedule.id, &report).expect("it is recorded");
         let Some(next) = only(&team, &laptop).run else { break };
         let wait = next.until.0 - store.clock.now().0;
         assert!(wait <= (SECOND / 4) << (attempts - 1), "attempt {attempts} after {wait} ns");
@@ -166,10 +172,10 @@ fn a_failed_run_is_tried_again_with_longer_waits() {
 fn a_device_that_slept_runs_once() {
     let (team, store, laptop, schedule) = scheduled();
     store.clock.advance(10 * DAY + 12 * HOUR);
-    team.renew_schedules().expect("nothing fails");
+    team.schedules().renew_all().expect("nothing fails");
     let run = claim(&team, &laptop).expect("it makes up for the runs that it missed");
-    team.report_run(Some(&laptop), &schedule.id, &over(&run, None, false)).expect("it is over");
-    let next = team.claim_run(Some(&laptop)).expect("the schedules are readable");
+    team.schedules().report_run(Some(&laptop), &schedule.id, &over(&run, None, false)).expect("it is over");
+    let next = team.schedules().claim_run(Some(&laptop)).expect("the schedules are readable");
     assert_eq!((next.run, next.next), (None, Some(Timestamp(store.clock.now().0 + 14 * HOUR))));
 }
 
@@ -184,10 +190,10 @@ fn a_run_that_missed_its_window_waits_for_the_next_one() {
     store.clock.advance(4 * HOUR);
     // The device is on only while the window is closed.
     for _ in 0..3 {
-        let next = team.claim_run(Some(&laptop)).expect("the schedules are readable");
+        let next = team.schedules().claim_run(Some(&laptop)).expect("the schedules are readable");
         let opening = Timestamp(store.clock.now().0 + 21 * HOUR);
         assert_eq!((next.run, next.next), (None, Some(opening)));
-        team.renew_schedules().expect("nothing fails");
+        team.schedules().renew_all().expect("nothing fails");
         assert_eq!(only(&team, &laptop).next_run, Some(opening));
         store.clock.advance(DAY);
     }
@@ -203,7 +209,7 @@ fn a_long_report_is_recorded_in_part() {
     let counts = (0..10_000).map(|number| (format!("amount-{number}"), number)).collect();
     let outcome = RunOutcome { counts, error: Some("x".repeat(100_000)) };
     let report = RunReport { lease: run.lease, is_over: true, outcome, may_retry: false };
-    team.report_run(Some(&laptop), &schedule.id, &report).expect("it is recorded");
+    team.schedules().report_run(Some(&laptop), &schedule.id, &report).expect("it is recorded");
     let last = only(&team, &laptop).last.expect("a run").outcome;
     assert!((1..100).contains(&last.counts.len()), "{}", last.counts.len());
     assert!(last.error.is_some_and(|error| error.len() < 1000 && error.ends_with('…')));
@@ -215,18 +221,18 @@ fn a_clock_that_is_set_right_delays_no_run() {
     // The clock is a year ahead for a while.
     store.clock.jump(365 * DAY);
     let run = claim(&team, &laptop).expect("a run");
-    team.report_run(Some(&laptop), &schedule.id, &over(&run, None, false)).expect("it is over");
+    team.schedules().report_run(Some(&laptop), &schedule.id, &over(&run, None, false)).expect("it is over");
     store.clock.jump(-365 * DAY);
-    team.renew_schedules().expect("nothing fails");
+    team.schedules().renew_all().expect("nothing fails");
     let next = only(&team, &laptop).next_run.expect("a run");
     assert_eq!(next, Timestamp(store.clock.now().0 + 2 * HOUR));
 
     // A clock that goes back by some seconds repeats nothing.
     store.clock.advance(2 * HOUR);
     let run = claim(&team, &laptop).expect("a run");
-    team.report_run(Some(&laptop), &schedule.id, &over(&run, None, false)).expect("it is over");
+    team.schedules().report_run(Some(&laptop), &schedule.id, &over(&run, None, false)).expect("it is over");
     store.clock.jump(-10 * SECOND);
-    team.renew_schedules().expect("nothing fails");
+    team.schedules().renew_all().expect("nothing fails");
     assert_eq!(only(&team, &laptop).next_run, Some(Timestamp(next.0 + DAY)));
 }
 
@@ -240,7 +246,7 @@ fn changed_rules_of_a_time_zone_move_the_next_run() {
     team.records().commit(changes).expect("the record is stored");
     let next_hour = || only(&team, &laptop).next_run.map(|next| (next.0 - store.clock.now().0) / HOUR);
     assert_eq!(next_hour(), Some(2));
-    team.renew_schedules().expect("nothing fails");
+    team.schedules().renew_all().expect("nothing fails");
     assert_eq!(next_hour(), Some(17), "02:00 in Tokyo");
 }
 
@@ -253,9 +259,9 @@ fn a_watched_folder_is_synchronised_all_the_time() {
     let report = RunReport { is_over: false, ..over(&run, None, false) };
     for _ in 0..1000 {
         store.clock.advance(4 * MINUTE);
-        team.report_run(Some(&laptop), &schedule.id, &running(&run)).expect("it goes on");
+        team.schedules().report_run(Some(&laptop), &schedule.id, &running(&run)).expect("it goes on");
     }
-    team.report_run(Some(&laptop), &schedule.id, &report).expect("it goes on");
+    team.schedules().report_run(Some(&laptop), &schedule.id, &report).expect("it goes on");
     let recorded = events(&team, "schedule-run");
     assert_eq!(recorded.len(), 1, "only what was done");
     assert_eq!(recorded[0].outcome.as_ref(), Some(&report.outcome));
@@ -268,7 +274,7 @@ fn a_watch_that_its_device_stops_has_not_failed_and_goes_on() {
     let schedule = make(&team, &laptop, &NewSchedule { timing: None, ..daily(&laptop) });
     let run = claim(&team, &laptop).expect("it begins at once");
     store.clock.advance(HOUR);
-    team.report_run(Some(&laptop), &schedule.id, &over(&run, None, true)).expect("it has ended");
+    team.schedules().report_run(Some(&laptop), &schedule.id, &over(&run, None, true)).expect("it has ended");
     let again = claim(&team, &laptop).expect("it goes on at once");
     assert!(again.schedule.last.is_some_and(|last| last.outcome.error.is_none()));
 }
@@ -280,22 +286,25 @@ fn the_server_has_schedules_of_its_own() {
     let timing = Some(Timing::new(Days::Daily, at, None).expect("the timing is valid"));
     let task = ScheduledTask::Server(ServerTask::AuditReport);
     let new = NewSchedule { task, timing, time_zone: "UTC".to_owned() };
-    assert_eq!(refusal(team.make_schedule(&laptop, &new)), ErrorKind::Denied);
+    assert_eq!(refusal(team.schedules().make(&laptop, &new)), ErrorKind::Denied);
     let schedule = make(&team, &operator(), &new);
-    assert!(team.is_scheduled(ServerTask::AuditReport).expect("the record is readable"));
-    assert!(!team.is_scheduled(ServerTask::Scrub).expect("the record is readable"));
-    assert_eq!(refusal(team.schedules(&laptop, true, None, 10)), ErrorKind::Denied);
-    assert_eq!(refusal(team.remove_schedule(&laptop, &schedule.id)), ErrorKind::NotFound);
+    assert!(team.schedules().is_scheduled(ServerTask::AuditReport).expect("the record is readable"));
+    assert!(!team.schedules().is_scheduled(ServerTask::Scrub).expect("the record is readable"));
+    assert_eq!(refusal(team.schedules().list(&laptop, true, None, 10)), ErrorKind::Denied);
+    assert_eq!(refusal(team.schedules().remove(&laptop, &schedule.id)), ErrorKind::NotFound);
 
     store.clock.advance(HOUR);
     assert!(claim(&team, &laptop).is_none(), "devices do not get it");
-    let run = team.claim_run(None).expect("the schedules are readable").run.expect("a run");
-    let counts = team.audit_report(run.schedule.made).expect("the log is readable");
+    let run = team.schedules().claim_run(None).expect("the schedules are readable").run.expect("a run");
+    let counts = team.audit().report(run.schedule.made).expect("the log is readable");
     assert_eq!((counts["token-made"], counts["schedule-made"]), (1, 2));
     let outcome = RunOutcome { counts, error: None };
     let report = RunReport { lease: run.lease, is_over: true, outcome, may_retry: false };
-    assert_eq!(refusal(team.report_run(Some(&laptop), &schedule.id, &report)), ErrorKind::NotFound);
-    team.report_run(None, &schedule.id, &report).expect("it is over");
+    assert_eq!(
+        refusal(team.schedules().report_run(Some(&laptop), &schedule.id, &report)),
+        ErrorKind::NotFound
+    );
+    team.schedules().report_run(None, &schedule.id, &report).expect("it is over");
     assert_eq!(events(&team, "schedule-run")[0].actor, larder_team::SERVER);
 }
 
@@ -304,13 +313,13 @@ fn schedules_end_with_their_device_and_their_user() {
     let (team, _, laptop, schedule) = scheduled();
     let phone = device(&team, "ann");
     make(&team, &phone, &daily(&phone));
-    team.remove_token(&operator(), id(&laptop)).expect("the device is removed");
+    team.tokens().remove(&operator(), id(&laptop)).expect("the device is removed");
     team.sweep().expect("nothing fails");
     assert_ne!(only(&team, &phone).id, schedule.id);
     team.remove_user(&operator(), "ann").expect("the user is removed");
     add(&team, "ann", Role::Editor);
     let ann = log_in(&team, "ann").expect("the password is right");
-    let left = team.schedules(&ann, false, None, 10).expect("the schedules are readable").items;
+    let left = team.schedules().list(&ann, false, None, 10).expect("the schedules are readable").items;
     assert!(left.is_empty(), "{left:?}");
 }
 
@@ -318,14 +327,18 @@ fn schedules_end_with_their_device_and_their_user() {
 fn schedules_of_others_are_neither_seen_nor_made() {
     let (team, _, laptop, schedule) = scheduled();
     let [eve] = users(&team, ["eve"]);
-    assert_eq!(refusal(team.make_schedule(&eve, &daily(&laptop))), ErrorKind::NotFound);
-    assert_eq!(refusal(team.switch_schedule(&eve, &schedule.id, false)), ErrorKind::NotFound);
-    assert_eq!(refusal(team.remove_schedule(&eve, &schedule.id)), ErrorKind::NotFound);
-    assert_eq!(refusal(team.claim_run(Some(&eve))), ErrorKind::Invalid, "only devices run something");
+    assert_eq!(refusal(team.schedules().make(&eve, &daily(&laptop))), ErrorKind::NotFound);
+    assert_eq!(refusal(team.schedules().switch(&eve, &schedule.id, false)), ErrorKind::NotFound);
+    assert_eq!(refusal(team.schedules().remove(&eve, &schedule.id)), ErrorKind::NotFound);
+    assert_eq!(
+        refusal(team.schedules().claim_run(Some(&eve))),
+        ErrorKind::Invalid,
+        "only devices run something"
+    );
     let wrong = NewSchedule { time_zone: "Europe/Atlantis".to_owned(), ..daily(&laptop) };
-    assert_eq!(refusal(team.make_schedule(&laptop, &wrong)), ErrorKind::Invalid);
+    assert_eq!(refusal(team.schedules().make(&laptop, &wrong)), ErrorKind::Invalid);
     for number in 1..=100 {
-        let made = retry(|| team.make_schedule(&laptop, &daily(&laptop))?.commit());
+        let made = retry(|| team.schedules().make(&laptop, &daily(&laptop))?.commit());
         assert_eq!(made.is_ok(), number < 100, "{number}");
     }
 }

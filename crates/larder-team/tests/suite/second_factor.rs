@@ -15,20 +15,20 @@ fn code(store: &Store, secret: &str, after_s: i64) -> String {
 /// Gives a user a second factor, and returns its secret and the recovery codes.
 fn set_up(team: &Team, store: &Store, user: &str) -> (String, Vec<String>) {
     let by = log_in(team, user).expect("the password is right");
-    let new = team.begin_second_factor(&by).expect("the secret is made");
+    let new = team.logins().begin_second_factor(&by).expect("the secret is made");
     assert!(new.uri.starts_with("otpauth://totp/Larder:") && new.uri.contains(&new.secret), "{}", new.uri);
-    assert!(team.is_current(&by), "nothing changes before the first code");
-    assert_eq!(refusal(team.confirm_second_factor(&by, "000000")), ErrorKind::Invalid);
-    let confirmed = team.confirm_second_factor(&by, &code(store, &new.secret, 0));
+    assert!(team.callers().is_current(&by), "nothing changes before the first code");
+    assert_eq!(refusal(team.logins().confirm_second_factor(&by, "000000")), ErrorKind::Invalid);
+    let confirmed = team.logins().confirm_second_factor(&by, &code(store, &new.secret, 0));
     let codes = confirmed.and_then(|confirmed| confirmed.commit()).expect("the code is right");
-    assert!(!team.is_current(&by), "the password alone is no longer enough");
+    assert!(!team.callers().is_current(&by), "the password alone is no longer enough");
     // The code of the next half minute.
     store.clock.advance(60 * SECOND);
     (new.secret, codes)
 }
 
 fn with_code(team: &Team, by: &Caller, code: &str) -> Option<Caller> {
-    team.with_code(by, code).expect("the record is readable")
+    team.logins().with_code(by, code).expect("the record is readable")
 }
 
 #[test]
@@ -37,25 +37,29 @@ fn a_user_with_a_second_factor_needs_a_code() {
     add(&team, "ann", Role::Editor);
     let (secret, _) = set_up(&team, &store, "ann");
     let half = log_in(&team, "ann").expect("the password is right");
-    assert!(team.needs_code(&half).expect("the record is readable") && !team.is_current(&half));
-    assert_eq!(refusal(team.begin_session(&half)), ErrorKind::Denied);
-    assert_eq!(refusal(team.end_second_factor(&half)), ErrorKind::Denied);
+    assert!(
+        team.logins().needs_code(&half).expect("the record is readable") && !team.callers().is_current(&half)
+    );
+    assert_eq!(refusal(team.logins().begin_session(&half)), ErrorKind::Denied);
+    assert_eq!(refusal(team.logins().end_second_factor(&half)), ErrorKind::Denied);
     for wrong in ["", "12345", "abcdef", &code(&store, &secret, 3600), &code(&store, &secret, -3600)] {
         assert!(with_code(&team, &half, wrong).is_none(), "{wrong}");
     }
     let shown = code(&store, &secret, 0);
     let typed = format!("{} {}", &shown[..3], &shown[3..]);
     let ann = with_code(&team, &half, &typed).expect("the code is right");
-    assert!(team.is_current(&ann));
-    team.begin_session(&ann).expect("the session begins");
+    assert!(team.callers().is_current(&ann));
+    team.logins().begin_session(&ann).expect("the session begins");
     assert!(with_code(&team, &half, &shown).is_none(), "each code is accepted once");
     assert!(with_code(&team, &half, &code(&store, &secret, -30)).is_none(), "nor is an earlier one");
     store.clock.advance(30 * SECOND);
     assert!(with_code(&team, &half, &code(&store, &secret, 0)).is_some());
 
-    team.end_second_factor(&ann).expect("she has sent both");
+    team.logins().end_second_factor(&ann).expect("she has sent both");
     let ann = log_in(&team, "ann").expect("the password is right");
-    assert!(!team.needs_code(&ann).expect("the record is readable") && team.is_current(&ann));
+    assert!(
+        !team.logins().needs_code(&ann).expect("the record is readable") && team.callers().is_current(&ann)
+    );
 }
 
 #[test]
@@ -93,11 +97,11 @@ fn an_admin_can_remove_a_lost_second_factor() {
     add(&team, "ann", Role::Editor);
     set_up(&team, &store, "ann");
     let change = UserChange { ends_second_factor: true, ..UserChange::default() };
-    let seen = team.user("ann").expect("she exists");
+    let seen = team.records().user("ann").expect("she exists");
     assert!(seen.record.has_second_factor());
-    team.change_user(&operator(), &seen, change).expect("the account is changed");
+    team.accounts().change(&operator(), &seen, change).expect("the account is changed");
     let ann = log_in(&team, "ann").expect("the password is right");
-    assert!(team.is_current(&ann));
+    assert!(team.callers().is_current(&ann));
 }
 
 #[test]

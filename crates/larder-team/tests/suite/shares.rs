@@ -20,16 +20,16 @@ fn new(path: &str) -> NewShare {
 }
 
 fn make(team: &Team, by: &Caller, project: &str, new: &NewShare) -> Result<(ShareLink, String)> {
-    retry(|| team.make_share(by, project, new)?.commit())
+    retry(|| team.shares().make(by, project, new)?.commit())
 }
 
 fn open(team: &Team, secret: &str) -> Result<OpenShare> {
-    team.open_share(&team.share_link(secret)?)
+    team.shares().open(&team.shares().with_secret(secret)?)
 }
 
 /// Returns the drive of a project with the files `a` and `b`.
 fn files(team: &Team, by: &Caller, project: &str) -> Arc<Drive> {
-    let drive = team.enter(by, project, ProjectAction::Write).expect("the project opens").drive;
+    let drive = team.access().enter(by, project, ProjectAction::Write).expect("the project opens").drive;
     for name in ["a", "b"] {
         write(&drive, name, 5).expect("the file is written");
     }
@@ -40,11 +40,11 @@ fn files(team: &Team, by: &Caller, project: &str) -> Arc<Drive> {
 fn add_file(team: &Team, link: &ShareLink, drive: &Arc<Drive>) -> Result<Name> {
     let name = Name::new("empty")?;
     let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-    team.add_by_link(link, drive.upload().seal()?, &Actor::new(Door::Dav, 0, 0, "link"), target)
+    team.shares().add_by_link(link, drive.upload().seal()?, &Actor::new(Door::Dav, 0, 0, "link"), target)
 }
 
 fn count(team: &Team, by: &Caller, project: &str) -> usize {
-    team.shares(by, project, None, 1000).expect("the links are readable").items.len()
+    team.shares().list(by, project, None, 1000).expect("the links are readable").items.len()
 }
 
 #[test]
@@ -62,12 +62,12 @@ fn a_link_follows_its_file_until_that_is_deleted() {
     write(&drive, "a", 9).expect("another file has the old name");
     let opened = open(&team, &secret).expect("it is there");
     assert_eq!((opened.name.to_string(), opened.node.size_bytes()), ("c".to_owned(), 5));
-    let listed = team.shares(&ann, &project, None, 10).expect("the links are readable").items;
+    let listed = team.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
     assert_eq!(listed[0].path.as_ref().map(DrivePath::to_string).as_deref(), Some("/c"));
 
     drive.remove(&actor, NodeId::ROOT, &named("c").1, Unlink::File).expect("the file is deleted");
     assert_eq!(refusal(open(&team, &secret)), ErrorKind::NotFound);
-    let listed = team.shares(&ann, &project, None, 10).expect("the links are readable").items;
+    let listed = team.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
     assert!(listed[0].path.is_none() && listed[0].link.id == link.id);
 
     let (_, whole) = make(&team, &ann, &project, &new("")).expect("the link is made");
@@ -91,7 +91,7 @@ fn a_link_opens_only_what_its_maker_may_share() {
     assert_eq!(refusal(make(&team, &ben, &project, &new("a"))), ErrorKind::Denied);
     change(Role::Editor);
     let (link, secret) = make(&team, &ben, &project, &new("a")).expect("the link is made");
-    let works = || open(&team, &secret).is_ok() && team.still_opens(&link);
+    let works = || open(&team, &secret).is_ok() && team.shares().still_opens(&link);
     assert!(works());
 
     change(Role::Viewer);
@@ -100,25 +100,25 @@ fn a_link_opens_only_what_its_maker_may_share() {
     assert!(works());
     let disable = |is_disabled| {
         let change = UserChange { is_disabled: Some(is_disabled), ..UserChange::default() };
-        let seen = team.user("ben").expect("the user exists");
-        team.change_user(&operator(), &seen, change).expect("the user is changed");
+        let seen = team.records().user("ben").expect("the user exists");
+        team.accounts().change(&operator(), &seen, change).expect("the user is changed");
     };
     disable(true);
     assert!(!works());
     disable(false);
     assert!(works());
-    team.delete_project(&ann, &project).expect("the project is deleted");
+    team.projects().delete(&ann, &project).expect("the project is deleted");
     assert!(!works());
-    team.restore_project(&ann, &project).expect("the project is restored");
+    team.projects().restore(&ann, &project).expect("the project is restored");
     assert!(works());
 
     // A member who comes back, or another user with the name, has no earlier link.
-    team.remove_member(&ann, &project, "ben").expect("the member is removed");
+    team.members().remove(&ann, &project, "ben").expect("the member is removed");
     change(Role::Editor);
     assert!(!works() && count(&team, &ann, &project) == 0);
     let (_, secret) = make(&team, &ben, &project, &new("a")).expect("the link is made");
     team.remove_user(&operator(), "ben").expect("the user is removed");
-    let again = team.add_user(&operator(), user("ben", ServerRole::User, None));
+    let again = team.accounts().add(&operator(), user("ben", ServerRole::User, None));
     again.and_then(|added| added.commit()).expect("the name is free");
     change(Role::Editor);
     assert_eq!(refusal(open(&team, &secret)), ErrorKind::NotFound);
@@ -136,7 +136,7 @@ fn members_remove_their_own_links_and_owners_all() {
     }
     let make = |by: &Caller| make(&team, by, &project, &new("a")).expect("the link is made").0.id;
     let links = [&ann, &ben, &ben].map(make);
-    let remove = |by: &Caller, project: &str, id: &str| team.remove_share(by, project, id);
+    let remove = |by: &Caller, project: &str, id: &str| team.shares().remove(by, project, id);
     assert_eq!(refusal(remove(&cat, &project, &links[1])), ErrorKind::Denied);
     assert_eq!(refusal(remove(&cat, &other, &links[1])), ErrorKind::NotFound, "it is of another project");
     remove(&ben, &project, &links[1]).expect("it is ben's");
@@ -165,7 +165,7 @@ fn links_end_and_make_room_for_others() {
 
     let left = || team.records().guard(&format!("shares/{number}")).expect("the index answers").record.count;
     assert_eq!(left(), 1000);
-    team.delete_project(&ann, &project).expect("the project is deleted");
+    team.projects().delete(&ann, &project).expect("the project is deleted");
     store.clock.advance(31 * DAY);
     team.sweep().expect("nothing fails");
     assert_eq!(left(), 0);
@@ -180,13 +180,14 @@ fn the_number_of_downloads_is_exact_in_any_race() {
     let limited = NewShare { downloads: Some(5), ..new("a") };
     let (link, _) = make(&team, &ann, &project, &limited).expect("the link is made");
     let counted: usize = std::thread::scope(|scope| {
-        let download = || (0..3).filter(|_| team.count_download(&link).expect("the index answers")).count();
+        let download =
+            || (0..3).filter(|_| team.shares().count_download(&link).expect("the index answers")).count();
         let clients: Vec<_> = (0..4).map(|_| scope.spawn(download)).collect();
         clients.into_iter().map(|client| client.join().expect("no panic")).sum()
     });
     assert_eq!(counted, 5);
     let (free, _) = make(&team, &ann, &project, &new("a")).expect("the link is made");
-    assert!((0..9).all(|_| team.count_download(&free).expect("the record is readable")));
+    assert!((0..9).all(|_| team.shares().count_download(&free).expect("the record is readable")));
     let none = NewShare { downloads: Some(0), ..new("a") };
     assert_eq!(refusal(make(&team, &ann, &project, &none)), ErrorKind::Invalid);
 }
@@ -212,7 +213,7 @@ fn a_link_for_uploads_takes_a_limited_number_of_files() {
 
     let number = || drive.catalog().stored(RecordTable::Guards, format!("link-files/{}", link.id).as_bytes());
     assert!(number().expect("the record is readable").is_some());
-    team.remove_share(&ann, &project, &link.id).expect("the link is removed");
+    team.shares().remove(&ann, &project, &link.id).expect("the link is removed");
     assert!(number().expect("the record is readable").is_none());
     for (kind, files) in [(ShareKind::Upload, 0), (ShareKind::Read, 5)] {
         let wrong = NewShare { kind, files: Some(files), ..new("") };
@@ -230,7 +231,7 @@ fn a_link_knows_its_password_only_as_a_hash() {
     let (link, secret) = make(&team, &ann, &project, &protected).expect("the link is made");
     let text = serde_json::to_string(&link).expect("a record becomes JSON");
     assert!(!text.contains(PASSWORD) && !text.contains(&secret), "{text}");
-    let opens = |password| team.is_share_password(&link, password).expect("the hash is valid");
+    let opens = |password| team.shares().is_password(&link, password).expect("the hash is valid");
     assert!(opens(PASSWORD) && !opens("another one") && !opens(""));
     let short = NewShare { password: Some("short".to_owned()), ..new("a") };
     assert_eq!(refusal(make(&team, &ann, &project, &short)), ErrorKind::Invalid);
@@ -245,14 +246,15 @@ fn a_maker_changes_a_link_and_reads_it_again() {
     files(&team, &ann, &project);
     set_role(&team, &ann, &project, "ben", Role::Editor).expect("the member is added");
     let (link, secret) = make(&team, &ben, &project, &new("")).expect("the link is made");
-    let secret_for = |by: &Caller| team.share(by, &project, &link.id).expect("the link is there").secret;
+    let secret_for =
+        |by: &Caller| team.shares().find(by, &project, &link.id).expect("the link is there").secret;
     assert_eq!((secret_for(&ben), secret_for(&ann)), (Some(secret.clone()), None));
-    let own = team.own_shares(&ben, None, 10).expect("the links are readable").items;
+    let own = team.shares().list_own(&ben, None, 10).expect("the links are readable").items;
     assert_eq!((own.len(), own[0].project.as_str(), own[0].is_folder), (1, project.as_str(), true));
-    assert!(team.own_shares(&ann, None, 10).expect("the links are readable").items.is_empty());
+    assert!(team.shares().list_own(&ann, None, 10).expect("the links are readable").items.is_empty());
 
     let minute = Timestamp(store.clock.now().0 + 60 * SECOND);
-    let change = |by: &Caller, change: ShareChange| team.change_share(by, &project, &link.id, &change);
+    let change = |by: &Caller, change: ShareChange| team.shares().change(by, &project, &link.id, &change);
     let limited = ShareChange {
         kind: Some(ShareKind::Both),
         expires: Some(Some(minute)),
@@ -261,9 +263,9 @@ fn a_maker_changes_a_link_and_reads_it_again() {
         ..ShareChange::default()
     };
     change(&ben, limited).expect("the link is changed");
-    let changed = team.share_link(&secret).expect("it still opens");
+    let changed = team.shares().with_secret(&secret).expect("it still opens");
     assert_eq!((changed.kind, changed.expires, changed.files), (ShareKind::Both, Some(minute), Some(5)));
-    assert!(team.is_share_password(&changed, PASSWORD).expect("the hash is valid"));
+    assert!(team.shares().is_password(&changed, PASSWORD).expect("the hash is valid"));
     let wrong = ShareChange { kind: Some(ShareKind::Read), files: Some(5), ..ShareChange::default() };
     assert_eq!(refusal(change(&ben, wrong)), ErrorKind::Invalid);
     let free = ShareChange {
@@ -273,7 +275,7 @@ fn a_maker_changes_a_link_and_reads_it_again() {
         ..ShareChange::default()
     };
     change(&ann, free).expect("ann is an owner");
-    let changed = team.share_link(&secret).expect("it still opens");
+    let changed = team.shares().with_secret(&secret).expect("it still opens");
     assert!(changed.expires.is_none() && changed.hash.is_none() && changed.files.is_none());
 }
 
@@ -284,20 +286,20 @@ fn visits_of_a_link_are_counted_once_a_minute() {
     let project = add_project(&team, &ann, "photos").id;
     files(&team, &ann, &project);
     let (link, _) = make(&team, &ann, &project, &new("a")).expect("the link is made");
-    let visits = || team.share(&ann, &project, &link.id).expect("the link is there").visits;
+    let visits = || team.shares().find(&ann, &project, &link.id).expect("the link is there").visits;
     assert!(visits().is_none());
     let access = team.records().access_version();
     for client in ["192.0.2.1", "192.0.2.1", "192.0.2.2"] {
-        team.note_visit(&link, client.parse().expect("the address is valid"));
+        team.shares().note_visit(&link, client.parse().expect("the address is valid"));
     }
     store.clock.advance(61 * SECOND);
-    team.note_visit(&link, "192.0.2.1".parse().expect("the address is valid"));
+    team.shares().note_visit(&link, "192.0.2.1".parse().expect("the address is valid"));
     let seen = visits().expect("it was opened");
     assert_eq!((seen.count, seen.last), (3, store.clock.now()));
     assert_eq!(team.records().access_version(), access, "the cache of permissions stays");
 
-    team.remove_share(&ann, &project, &link.id).expect("the link is removed");
-    team.note_visit(&link, "192.0.2.3".parse().expect("the address is valid"));
+    team.shares().remove(&ann, &project, &link.id).expect("the link is removed");
+    team.shares().note_visit(&link, "192.0.2.3".parse().expect("the address is valid"));
     let left = store.catalog.stored(RecordTable::Uses, &link.key).expect("the record is readable");
     assert!(left.is_none());
 }
@@ -320,7 +322,7 @@ fn links_with_long_paths_are_listed_in_short_pages() {
     let mut sizes = Vec::new();
     let mut after = None;
     loop {
-        let page = team.shares(&ann, &project, after.as_ref(), 10).expect("the links are readable");
+        let page = team.shares().list(&ann, &project, after.as_ref(), 10).expect("the links are readable");
         if page.next.is_none() {
             break;
         }

@@ -12,20 +12,24 @@ fn expired_tokens_and_events_are_removed() {
     let ann = log_in(&team, "ann").expect("the password is right");
     let make = |expires| {
         let new = NewToken { expires, ..NewToken::device("x") };
-        retry(|| team.make_token(&ann, new.clone())?.commit()).expect("the token is made")
+        retry(|| team.tokens().make(&ann, new.clone())?.commit()).expect("the token is made")
     };
     let minute = Timestamp(store.clock.now().0 + 60 * SECOND);
     let [(_, short), (_, lasting)] = [Some(minute), None].map(make);
-    let caller = |secret: &str| team.token_caller(secret).expect("the record is readable");
-    team.note_use(&caller(&short).expect("the token is known"));
+    let caller = |secret: &str| team.callers().token_caller(secret).expect("the record is readable");
+    team.callers().note_use(&caller(&short).expect("the token is known"));
     let events = || {
-        team.audit(&operator(), &AuditFilter::default(), None, 1000).expect("the log is readable").items.len()
+        team.audit()
+            .list(&operator(), &AuditFilter::default(), None, 1000)
+            .expect("the log is readable")
+            .items
+            .len()
     };
     let uses = || {
         let scan = RecordScan { table: RecordTable::Uses, index: None, range: RecordRange::All };
         store.catalog.stored_page(&scan, None, 1000).expect("the catalog answers").len()
     };
-    let state = || (team.count_tokens("ann").expect("the record is readable"), uses(), events());
+    let state = || (team.tokens().count("ann").expect("the record is readable"), uses(), events());
     team.sweep().expect("nothing fails");
     assert_eq!(state(), (2, 1, 3));
 
@@ -51,9 +55,9 @@ fn a_clock_that_jumped_ahead_removes_nothing() {
     store.clock.advance(DAY);
     let expires = Some(Timestamp(store.clock.now().0 + 2 * DAY));
     let new = NewToken { expires, ..NewToken::device("x") };
-    retry(|| team.make_token(&ann, new.clone())?.commit()).expect("the token is made");
+    retry(|| team.tokens().make(&ann, new.clone())?.commit()).expect("the token is made");
     let request = RequestName { user: "ann", method: "POST", path: "/api/users", key: "one" };
-    team.begin_steps(&RepeatableRequest::new(request, b"")).expect("the request begins");
+    team.repeats().begin_steps(&RepeatableRequest::new(request, b"")).expect("the request begins");
     let left_after_sweep = || {
         team.sweep().expect("nothing fails");
         [RecordTable::Tokens, RecordTable::Repeats].map(|table| {
@@ -74,7 +78,7 @@ fn records_of_a_busy_user_are_removed_in_steps() {
     for number in 0..REQUESTS {
         let key = number.to_string();
         let request = RequestName { user: "ann", method: "POST", path: "/api/users", key: &key };
-        team.begin_steps(&RepeatableRequest::new(request, b"")).expect("the request begins");
+        team.repeats().begin_steps(&RepeatableRequest::new(request, b"")).expect("the request begins");
     }
     store.clock.advance(2 * DAY);
     let is_unfinished = |_: &usize| !team.remove_ended_records().expect("nothing fails");

@@ -23,7 +23,7 @@ fn team_with_film() -> (Arc<Team>, Store, Caller) {
 }
 
 fn enter(team: &Team, by: &Caller) -> ProjectHandle {
-    team.enter(by, "work", ProjectAction::Read).expect("a member may")
+    team.access().enter(by, "work", ProjectAction::Read).expect("a member may")
 }
 
 /// Requests the file `film` in the project `work`.
@@ -33,20 +33,20 @@ fn request(team: &Team, by: &Caller, device: Option<&str>) -> Result<TransferSta
     let node = entered.drive.lookup(NodeId::ROOT, &name).expect("the file exists");
     let device = device.map(str::to_owned);
     let new = NewTransfer { node, path: "film".to_owned(), hash: None, device, priority: None, ends: None };
-    let new = team.new_transfer(by, &entered, &new)?;
-    let requested = retry(|| team.request_transfer(&new)?.commit())?;
-    team.report_request(&requested);
+    let new = team.transfers().new_transfer(by, &entered, &new)?;
+    let requested = retry(|| team.transfers().request(&new)?.commit())?;
+    team.transfers().report_request(&requested);
     Ok(requested)
 }
 
 fn change(team: &Team, by: &Caller, id: &str, input: TransferInput) -> Result<TransferStatus> {
-    team.change_transfer(by, &enter(team, by), id, &input)
+    team.transfers().change(by, &enter(team, by), id, &input)
 }
 
 /// Returns the states of the transfers that a member sees.
 fn states(team: &Team, by: &Caller, only: Option<TransferState>) -> Vec<TransferState> {
     let filter = TransferFilter { project: &enter(team, by), state: only };
-    let listed = team.transfers(by, &filter, None, 1000).expect("the list is readable");
+    let listed = team.transfers().list(by, &filter, None, 1000).expect("the list is readable");
     listed.items.iter().map(|status| status.transfer.file.state()).collect()
 }
 
@@ -55,7 +55,7 @@ fn the_log_has_what_happened_in_order() {
     let (team, store, ann) = team_with_film();
     let project = enter(&team, &ann).number;
     let [mut news, mut own, mut other] =
-        [None, Some("ann"), Some("ben")].map(|user| team.follow_transfers(project, user));
+        [None, Some("ann"), Some("ben")].map(|user| team.transfers().follow(project, user));
     let id = request(&team, &ann, None).expect("she may").transfer.id();
     for (seconds, input) in [
         (0, TransferInput::Arrived(0)),
@@ -70,8 +70,8 @@ fn the_log_has_what_happened_in_order() {
         store.clock.advance(seconds * SECOND);
         change(&team, &ann, &id, input).expect("she may");
     }
-    let seen = team.transfer(&ann, &enter(&team, &ann), &id).expect("she may").transfer;
-    let logged = team.transfer_events(&seen, None, 100).expect("the log is readable").items;
+    let seen = team.transfers().status(&ann, &enter(&team, &ann), &id).expect("she may").transfer;
+    let logged = team.transfers().events(&seen, None, 100).expect("the log is readable").items;
     let logged: Vec<_> = logged.iter().map(|logged| (logged.event, logged.done_bytes)).collect();
     let expected = [
         (TransferEvent::Started, 0),
@@ -95,7 +95,7 @@ fn the_log_has_what_happened_in_order() {
 #[test]
 fn progress_is_reported_four_times_a_second() {
     let (team, store, ann) = team_with_film();
-    let mut news = team.follow_transfers(enter(&team, &ann).number, None);
+    let mut news = team.transfers().follow(enter(&team, &ann).number, None);
     let id = request(&team, &ann, None).expect("she may").transfer.id();
     for arrived_bytes in 1..=20 {
         change(&team, &ann, &id, TransferInput::Arrived(arrived_bytes)).expect("she may");
@@ -152,11 +152,11 @@ fn a_transfer_without_a_source_waits_until_it_expires() {
     let id = transfer.id();
     change(&team, &ann, &id, TransferInput::Arrived(10)).expect("she may");
     let offline = TransferInput::Offline(TransferSource::Server);
-    team.note_transfer(&transfer.key, &offline).expect("the transfer is known");
+    team.transfers().note(&transfer.key, &offline).expect("the transfer is known");
     assert_eq!(states(&team, &ann, Some(TransferState::Pending)), [TransferState::Pending]);
 
     store.clock.advance(8 * DAY);
-    let seen = team.transfer(&ann, &enter(&team, &ann), &id).expect("she may").transfer;
+    let seen = team.transfers().status(&ann, &enter(&team, &ann), &id).expect("she may").transfer;
     assert_eq!(seen.file.state(), TransferState::Failed);
     team.sweep().expect("nothing fails");
     assert_eq!(states(&team, &ann, Some(TransferState::Failed)), [TransferState::Failed]);
@@ -165,7 +165,7 @@ fn a_transfer_without_a_source_waits_until_it_expires() {
     team.sweep().expect("nothing fails");
     let left = team.records().page::<Transfer>(None, RecordRange::All, None, 9);
     assert!(left.expect("the records are readable").0.is_empty());
-    team.note_transfer(&transfer.key, &offline).expect("unknown transfers are ignored");
+    team.transfers().note(&transfer.key, &offline).expect("unknown transfers are ignored");
 }
 
 #[test]

@@ -52,22 +52,26 @@ fn old_store(hash: &str) -> Store {
 /// Checks that every user and device is there once, and is counted once.
 #[track_caller]
 fn assert_whole(team: &Team, store: &Store) {
-    let names = team.users(None, 1000).expect("the users are readable").items;
+    let names = team.accounts().list(None, 1000).expect("the users are readable").items;
     assert_eq!(names.iter().map(|user| &user.name[..]).collect::<Vec<_>>(), USERS.map(|user| user.0));
     for (name, role, devices) in USERS {
-        let account = team.user(name).expect("the user is there").record;
+        let account = team.records().user(name).expect("the user is there").record;
         let is_admin = role == Role::Owner;
         assert_eq!(account.server_role, if is_admin { ServerRole::Admin } else { ServerRole::User });
-        assert_eq!(team.role_in(ProjectNumber::HOME, name).expect("the record is readable"), Some(role));
-        let tokens = team.tokens(Some(name), None, 1000).expect("the tokens are readable").items;
         assert_eq!(
-            (tokens.len(), team.count_tokens(name).expect("the record is readable")),
+            team.access().role_in(ProjectNumber::HOME, name).expect("the record is readable"),
+            Some(role)
+        );
+        let tokens = team.tokens().list(Some(name), None, 1000).expect("the tokens are readable").items;
+        assert_eq!(
+            (tokens.len(), team.tokens().count(name).expect("the record is readable")),
             (devices, devices),
             "{name}"
         );
         for number in 0..devices {
             let secret = URL_SAFE_NO_PAD.encode(secret(name, number));
             let caller = team
+                .callers()
                 .token_caller(&secret)
                 .expect("the record is readable")
                 .expect("the device keeps its token");
@@ -86,11 +90,11 @@ fn assert_whole(team: &Team, store: &Store) {
         None
     );
     for user in ["gone", "damaged"] {
-        let left = team.tokens(Some(user), None, 1).expect("the tokens are readable").items;
+        let left = team.tokens().list(Some(user), None, 1).expect("the tokens are readable").items;
         assert_eq!(left, [], "a later user would inherit them");
     }
     assert_eq!(team.records().guard("admins").expect("the record is readable").record.count, 2);
-    assert_eq!(team.ensure_admin(None).expect("not the first start"), None);
+    assert_eq!(team.accounts().ensure_admin(None).expect("not the first start"), None);
 }
 
 #[test]
@@ -120,13 +124,13 @@ fn passwords_of_the_first_release_are_right() {
     let store = Store::new();
     let team = store.open().expect("the team opens");
     add(&team, "ann", Role::Editor);
-    let hash = team.user("ann").expect("she exists").record.hash;
+    let hash = team.records().user("ann").expect("she exists").record.hash;
     let store = old_store(&hash);
     let team = store.open().expect("the upgrade ends");
     assert_whole(&team, &store);
     for (name, ..) in USERS {
-        assert!(team.verify(name, PASSWORD).expect("the record is readable").is_some());
-        assert!(team.verify(name, "wrong").expect("the record is readable").is_none());
+        assert!(team.accounts().verify(name, PASSWORD).expect("the record is readable").is_some());
+        assert!(team.accounts().verify(name, "wrong").expect("the record is readable").is_none());
     }
     // The last owner stays, and all others can be removed.
     let operator = crate::support::operator();

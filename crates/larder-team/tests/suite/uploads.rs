@@ -37,18 +37,18 @@ fn upload_of(path: &str, bytes: &[u8]) -> NewUpload {
 }
 
 fn start(team: &Team, by: &Caller, new: &NewUpload) -> Result<Upload> {
-    retry(|| team.start_upload(by, new.clone())?.commit())
+    retry(|| team.uploads().start(by, new.clone())?.commit())
 }
 
 /// Joins `parts` to a file, and publishes it.
 fn concatenate(team: &Team, by: &Caller, new: &NewUpload, parts: &[String]) -> Result<UploadStatus> {
-    let upload = retry(|| team.concatenate(by, new.clone(), parts)?.commit())?;
-    team.finish_upload(by, &upload.id())
+    let upload = retry(|| team.uploads().concatenate(by, new.clone(), parts)?.commit())?;
+    team.uploads().finish(by, &upload.id())
 }
 
 /// Sends a piece in several writes.
 fn send(team: &Team, by: &Caller, id: &str, offset: usize, bytes: &[u8]) -> Result<UploadStatus> {
-    let mut piece = team.begin_piece(by, id, offset as u64)?;
+    let mut piece = team.uploads().begin_piece(by, id, offset as u64)?;
     bytes.chunks(PIECE / 3).try_for_each(|part| piece.write(part))?;
     piece.keep()
 }
@@ -60,7 +60,7 @@ fn send_piece(team: &Team, by: &Caller, id: &str, number: usize, file: &[u8]) ->
 }
 
 fn drive(team: &Team, by: &Caller) -> Arc<Drive> {
-    team.enter(by, "work", ProjectAction::Read).expect("a member may").drive
+    team.access().enter(by, "work", ProjectAction::Read).expect("a member may").drive
 }
 
 /// Returns the content of a file, and how many versions it has and had.
@@ -89,22 +89,22 @@ fn pieces_arrive_in_any_order_and_again() {
     for number in [3, 5, 0, 3, 2, 4] {
         send_piece(&team, &ann, &id, number, &file).expect("the piece is stored");
     }
-    let status = team.finish_upload(&ann, &id).expect("the upload is finished");
+    let status = team.uploads().finish(&ann, &id).expect("the upload is finished");
     assert_eq!((status.completed_pieces(), status.piece_count(), status.published()), (5, 6, None));
-    let missing = team.missing(&upload, 9).expect("the pieces are readable");
+    let missing = team.uploads().missing(&upload, 9).expect("the pieces are readable");
     assert!(missing.iter().eq([&(PIECE as u64..2 * PIECE as u64)]), "{missing:?}");
     assert!(drive(&team, &ann).list(NodeId::ROOT, None, 9).expect("the folder is listed").is_empty());
 
     send_piece(&team, &ann, &id, 1, &file).expect("the piece is stored");
-    let finished = team.finish_upload(&ann, &id).expect("the file is published");
+    let finished = team.uploads().finish(&ann, &id).expect("the file is published");
     let published = finished.published().expect("all pieces are there");
     let node = drive(&team, &ann).node(published.node).expect("the file exists");
     assert_eq!((node.version, published.is_new), (published.version, true));
     for _ in 0..2 {
         assert_eq!(send_piece(&team, &ann, &id, 1, &file).expect("the request may be repeated"), finished);
-        assert_eq!(team.finish_upload(&ann, &id).expect("the request may be repeated"), finished);
+        assert_eq!(team.uploads().finish(&ann, &id).expect("the request may be repeated"), finished);
     }
-    assert!(team.missing(&finished.upload, 9).expect("the upload is readable").is_empty());
+    assert!(team.uploads().missing(&finished.upload, 9).expect("the upload is readable").is_empty());
     assert!(read(&team, &ann, "a.bin") == (file, 1));
 }
 
@@ -116,7 +116,7 @@ fn concurrent_pieces_publish_one_version() {
     let file = Random::new(2).bytes(8 * PIECE);
     let id = start(&team, &ann, &upload_of("a.bin", &file)).expect("she may").id();
     let request = |number| match send_piece(&team, &ann, &id, number, &file) {
-        Ok(_) => drop(team.finish_upload(&ann, &id).expect("the upload is finished")),
+        Ok(_) => drop(team.uploads().finish(&ann, &id).expect("the upload is finished")),
         // The other request for this piece has stopped this one.
         Err(error) => assert_eq!(error.kind(), ErrorKind::Conflict, "{error}"),
     };
@@ -125,7 +125,7 @@ fn concurrent_pieces_publish_one_version() {
             scope.spawn(move || request(number));
         }
     });
-    assert!(team.upload(&ann, &id).expect("the upload exists").published().is_some());
+    assert!(team.uploads().status(&ann, &id).expect("the upload exists").published().is_some());
     assert!(read(&team, &ann, "a.bin") == (file, 1));
 }
 
@@ -147,12 +147,12 @@ fn a_part_becomes_one_file_where_a_door_says() {
             target,
         }
     };
-    let publish = |to: &UploadDestination| team.publish_part(&ann, &id, to);
+    let publish = |to: &UploadDestination| team.uploads().publish_part(&ann, &id, to);
     let right = destination(project, Vec::new());
     send_piece(&team, &ann, &id, 0, &file).expect("the piece is stored");
     assert_eq!(refusal(publish(&right)), ErrorKind::Invalid, "a piece is missing");
     send_piece(&team, &ann, &id, 1, &file).expect("the piece is stored");
-    assert_eq!(team.finish_upload(&ann, &id).expect("the upload is finished").published(), None);
+    assert_eq!(team.uploads().finish(&ann, &id).expect("the upload is finished").published(), None);
     let changed = destination(project, vec![Expect::Version(NodeId::ROOT, 99)]);
     assert_eq!(refusal(publish(&changed)), ErrorKind::Conflict);
     let other = destination(ProjectNumber::HOME, Vec::new());
@@ -186,7 +186,7 @@ fn pieces_must_be_where_they_belong() {
     assert_eq!(send(&team, &ann, &ordered, 7, b"").expect("nothing was sent").received_bytes, 7);
     assert_eq!(refusal(send(&team, &ann, &ordered, 7, &file)), ErrorKind::TooLarge);
     send(&team, &ann, &ordered, 7, &file[7..]).expect("the piece is stored");
-    team.finish_upload(&ann, &ordered).expect("the file is published");
+    team.uploads().finish(&ann, &ordered).expect("the file is published");
     assert!(read(&team, &ann, "b.bin") == (file, 1));
 }
 
@@ -196,9 +196,9 @@ fn a_new_request_for_a_piece_stops_the_older_one() {
     let [ann] = users(&team, ["ann"]);
     add_project(&team, &ann, "work");
     let id = start(&team, &ann, &upload_of("a.txt", b"hello")).expect("she may").id();
-    let mut older = team.begin_piece(&ann, &id, 0).expect("the piece begins");
+    let mut older = team.uploads().begin_piece(&ann, &id, 0).expect("the piece begins");
     older.write(b"hel").expect("no other request");
-    let mut newer = team.begin_piece(&ann, &id, 0).expect("the piece begins");
+    let mut newer = team.uploads().begin_piece(&ann, &id, 0).expect("the piece begins");
     assert_eq!(refusal(older.write(b"lo")), ErrorKind::Conflict);
     assert_eq!(refusal(older.keep()), ErrorKind::Conflict);
     newer.write(b"hello").expect("it is the newest");
@@ -215,14 +215,14 @@ fn a_conflict_keeps_the_upload() {
     send_piece(&team, &ann, &id, 0, b"mine").expect("the piece is stored");
     write(&drive(&team, &ann), "a.txt", 6).expect("another client is faster");
     for if_version in [None, Some(Some(7))] {
-        team.extend_upload(&ann, &id, if_version).expect("the upload is there");
-        assert_eq!(refusal(team.finish_upload(&ann, &id)), ErrorKind::Conflict);
+        team.uploads().extend(&ann, &id, if_version).expect("the upload is there");
+        assert_eq!(refusal(team.uploads().finish(&ann, &id)), ErrorKind::Conflict);
     }
     assert_eq!(read(&team, &ann, "a.txt"), (b"xxxxxx".to_vec(), 1));
     let path = DrivePath::parse("a.txt").expect("the path is valid");
     let theirs = drive(&team, &ann).resolve(&path).expect("the file exists").version;
-    team.extend_upload(&ann, &id, Some(Some(theirs))).expect("the upload is there");
-    let published = team.finish_upload(&ann, &id).expect("that is the version");
+    team.uploads().extend(&ann, &id, Some(Some(theirs))).expect("the upload is there");
+    let published = team.uploads().finish(&ann, &id).expect("that is the version");
     assert!(published.published().is_some_and(|file| !file.is_new && file.version > theirs));
     assert_eq!(read(&team, &ann, "a.txt"), (b"mine".to_vec(), 2));
 }
@@ -233,7 +233,7 @@ fn an_upload_whose_client_has_left_replaces_no_newer_file() {
         let (team, store) = team();
         add(&team, "ann", Role::Owner);
         let ann = log_in(&team, "ann").expect("the password is right");
-        let home = team.enter(&ann, HOME, ProjectAction::Write).expect("a member may").drive;
+        let home = team.access().enter(&ann, HOME, ProjectAction::Write).expect("a member may").drive;
         let [file, newer] = [("a.txt", 3), ("newer", 7)].map(|(text, len)| {
             write(&home, text, len).expect("the file is stored");
             let name = Name::new(text).expect("the name is valid");
@@ -256,12 +256,13 @@ fn an_upload_whose_client_has_left_replaces_no_newer_file() {
         if has_left {
             stop.set();
         }
-        let finished = stop.during(|| team.finish_upload(&ann, &id).map(drop).map_err(|error| error.kind()));
+        let finished =
+            stop.during(|| team.uploads().finish(&ann, &id).map(drop).map_err(|error| error.kind()));
         assert_eq!(finished, if has_left { Err(ErrorKind::Conflict) } else { Ok(()) });
         let now = home.node(file.id).expect("the file exists");
         assert_eq!(now.head() == newer.head(), has_left);
         // The user decides about the newer file by asking again.
-        let again = team.finish_upload(&ann, &id).expect("the client waits");
+        let again = team.uploads().finish(&ann, &id).expect("the client waits");
         assert!(again.published().is_some());
     }
 }
@@ -277,7 +278,7 @@ fn a_crash_after_the_publication_publishes_nothing_twice() {
         send_piece(&team, &ann, &id, 0, b"hello").expect("the piece is stored");
         // The project has another catalog than the record of the upload.
         store.faults.fail(StoreCall::Commit, 0, 1, ErrorKind::Unavailable);
-        assert_eq!(refusal(team.finish_upload(&ann, &id)), ErrorKind::Unavailable);
+        assert_eq!(refusal(team.uploads().finish(&ann, &id)), ErrorKind::Unavailable);
         assert_eq!(read(&team, &ann, "a.txt"), (b"hello".to_vec(), 1));
 
         drop(team);
@@ -289,7 +290,7 @@ fn a_crash_after_the_publication_publishes_nothing_twice() {
             expected = (b"xxx".to_vec(), 2);
         }
         let first = send_piece(&team, &ann, &id, 0, b"hello").expect("the client got no answer");
-        let again = team.finish_upload(&ann, &id).expect("the upload is finished");
+        let again = team.uploads().finish(&ann, &id).expect("the upload is finished");
         assert!(first == again && again.published().is_some());
         assert_eq!(read(&team, &ann, "a.txt"), expected);
     }
@@ -314,9 +315,9 @@ fn a_missing_folder_appears_with_its_first_file() {
         let id = start(&team, &ann, &new).expect("she may").id();
         send_piece(&team, &ann, &id, 0, b"hello").expect("the piece is stored");
         assert!(!is_there("2027"), "nothing is visible before the file");
-        let finished = team.finish_upload(&ann, &id).map(drop).map_err(|error| error.kind());
+        let finished = team.uploads().finish(&ann, &id).map(drop).map_err(|error| error.kind());
         assert_eq!((finished, is_there("2027")), (expected, expected.is_ok()));
-        let _ = team.cancel_upload(&ann, &id);
+        let _ = team.uploads().cancel(&ann, &id);
     }
     assert_eq!(read(&team, &ann, "2027/may/a.txt"), (b"hello".to_vec(), 1));
     let below_file = start(&team, &ann, &upload_of("2027/may/a.txt/b", b"hello"));
@@ -335,11 +336,11 @@ fn a_file_must_have_the_hash_that_was_given() {
         let id = start(&team, &ann, &new).expect("she may").id();
         send_piece(&team, &ann, &id, 0, &file).expect("the piece is stored");
         send(&team, &ann, &id, PIECE, &file[..PIECE]).expect("nothing is wrong with it by itself");
-        assert_eq!(refusal(team.finish_upload(&ann, &id)), ErrorKind::Invalid);
+        assert_eq!(refusal(team.uploads().finish(&ann, &id)), ErrorKind::Invalid);
         // A client that was interrupted finds the upload by the hash.
         assert_eq!(start(&team, &ann, &new).expect("she may").id(), id);
         send_piece(&team, &ann, &id, 1, &file).expect("the right piece replaces it");
-        team.finish_upload(&ann, &id).expect("the file has the hash");
+        team.uploads().finish(&ann, &id).expect("the file has the hash");
         assert!(read(&team, &ann, name) == (file.clone(), 1));
         assert_ne!(start(&team, &ann, &new).expect("she may").id(), id, "that one has ended");
     }
@@ -360,7 +361,7 @@ fn parts_are_joined_once() {
     let sent = |bytes: &[u8]| {
         let id = part(bytes);
         send(&team, &ann, &id, 0, bytes).expect("the piece is stored");
-        assert_eq!(team.finish_upload(&ann, &id).expect("the upload is finished").published(), None);
+        assert_eq!(team.uploads().finish(&ann, &id).expect("the upload is finished").published(), None);
         id
     };
     let parts = [sent(&file[..PIECE + 3]), part(b""), sent(&file[PIECE + 3..])];
@@ -372,6 +373,6 @@ fn parts_are_joined_once() {
     assert_eq!(concatenate(&team, &ann, &new, &parts).expect("the request may be repeated"), joined);
     assert!(read(&team, &ann, "a.bin") == (file, 1));
     // A client that got no answer asks for the parts before it repeats the request.
-    assert!(parts.iter().all(|part| team.upload(&ann, part).expect("it has ended").is_complete()));
+    assert!(parts.iter().all(|part| team.uploads().status(&ann, part).expect("it has ended").is_complete()));
     assert_eq!(refusal(concatenate(&team, &ann, &upload_of("b.bin", b""), &parts)), ErrorKind::Invalid);
 }

@@ -36,7 +36,7 @@ impl Writer<'_> {
     /// # Errors
     /// `Denied`.
     pub(super) fn check_access(&self, there: &ProjectHandle) -> Result<()> {
-        let is_permitted = self.team.still_permits(self.by, there.number, ProjectAction::Write);
+        let is_permitted = self.team.access().still_permits(self.by, there.number, ProjectAction::Write);
         if is_permitted { Ok(()) } else { Err(Error::denied("this user may no longer change files")) }
     }
 }
@@ -309,7 +309,7 @@ impl<'a> Change<'a> {
     /// Enters the project in which a new path is.
     fn other_project(&self, project: &str) -> Result<ProjectHandle> {
         let Writer { team, by, .. } = self.writer;
-        let there = team.enter(by, project, ProjectAction::Write)?;
+        let there = team.access().enter(by, project, ProjectAction::Write)?;
         Ok(ProjectHandle { drive: rules::filtered(&there.drive, by)?, ..there })
     }
 
@@ -371,7 +371,7 @@ impl<'a> Change<'a> {
         if let Some(id) = &self.delta.upload_id {
             let Writer { team, entered, by, .. } = self.writer;
             let to = UploadDestination { project: entered.number, drive: self.drive.clone(), actor, target };
-            let version = Some(team.publish_part(by, id, &to)?.version);
+            let version = Some(team.uploads().publish_part(by, id, &to)?.version);
             let id = self.drive.lookup(at.0, &at.1).ok().map(|now| now.id);
             return Ok(MadeChange { status, version, path: Some(path_text(path)), id, deleted_id: None });
         }

@@ -51,7 +51,7 @@ pub(crate) async fn follow(
 /// Returns a reader of the events of the project that the path names.
 fn reader(call: &ApiCall) -> Result<EventReader, Failure> {
     let by = call.by()?;
-    let entered = call.team.enter(by, call.param("project"), ProjectAction::Read)?;
+    let entered = call.team.access().enter(by, call.param("project"), ProjectAction::Read)?;
     Ok(EventReader::new(api(call)?, by, &entered)?)
 }
 

@@ -106,7 +106,7 @@ pub(crate) fn search(call: &ApiCall) -> Outcome {
     let limit = call.query()?.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
     let projects: Vec<String> = match call.query()?.filled("project")? {
         Some(project) => vec![project],
-        None => call.team.visible_projects(by)?.iter().map(|project| project.id.clone()).collect(),
+        None => call.team.access().visible_projects(by)?.iter().map(|project| project.id.clone()).collect(),
     };
     let mut entered = Vec::with_capacity(projects.len());
     let mut found = Vec::new();
@@ -154,7 +154,7 @@ pub(crate) fn recent(call: &ApiCall) -> Outcome {
     let limit = call.query()?.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
     let mut entered = Vec::new();
     let mut found = Vec::new();
-    for project in call.team.visible_projects(by)?.iter() {
+    for project in call.team.access().visible_projects(by)?.iter() {
         let project = enter_project(&call.team, by, &project.id, ProjectAction::Read)?;
         found.extend(project.drive.recent_files(limit)?.into_iter().map(|found| (entered.len(), found)));
         entered.push(project);
@@ -186,7 +186,7 @@ fn describe(
 pub(crate) fn starred(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let read = |after: Option<&RecordCursor>, limit| {
-        call.team.in_projects(by, after, limit, |project, after, limit| {
+        call.team.access().in_projects(by, after, limit, |project, after, limit| {
             let entered = enter_project(&call.team, by, &project.id, ProjectAction::Read)?;
             let after = after.and_then(|cursor| cursor.0.first_chunk());
             let after = after.map(|id| NodeId(u64::from_be_bytes(*id)));

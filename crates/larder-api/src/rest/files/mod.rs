@@ -80,7 +80,7 @@ pub(super) fn enter_project(
     project: &str,
     action: ProjectAction,
 ) -> larder_core::Result<ProjectHandle> {
-    let entered = team.enter(by, project, action)?;
+    let entered = team.access().enter(by, project, action)?;
     let drive = rules::filtered(&entered.drive, by)?;
     Ok(ProjectHandle { drive, ..entered })
 }

@@ -153,7 +153,7 @@ impl Batch<'_> {
         let Writer { team, entered, by } = self.writer;
         if let (Operation::Copy, Some(project)) = (delta.op, &delta.to_project) {
             // The caller may have lost access since.
-            let there = team.enter(by, project, ProjectAction::Write);
+            let there = team.access().enter(by, project, ProjectAction::Write);
             return there.map_or(Ok(false), |there| there.drive.catalog().is_done(op_id));
         }
         entered.drive.catalog().is_done(op_id)

@@ -71,7 +71,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let query = call.query()?;
     let id = query.filled("project")?;
     let project = match &id {
-        Some(id) => Some(team.listed(by, id)?.project.record.number),
+        Some(id) => Some(team.projects().listed(by, id)?.project.record.number),
         None => None,
     };
     let actor = query.text("actor")?;
@@ -80,14 +80,14 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let listed = format!("{}\n{}", id.unwrap_or_default(), actor.as_deref().unwrap_or_default());
     let filter = AuditFilter { project, actor, since };
     Section::of(call, &listed)?
-        .fill(|after, limit| team.audit(by, &filter, after, limit), |entry| shown(team, entry))
+        .fill(|after, limit| team.audit().list(by, &filter, after, limit), |entry| shown(team, entry))
 }
 
 fn shown(team: &Team, entry: AuditEntry) -> Result<Event> {
     let [success, failure] = OUTCOMES;
     let outcome = if entry.has_failed() { failure } else { success }.to_owned();
     let project = match entry.project {
-        Some(number) => team.project_id(number)?,
+        Some(number) => team.projects().id_of(number)?,
         None => None,
     };
     Ok(Event {

@@ -53,7 +53,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let new = NewToken { replaces: call.earlier.device.clone(), ..NewToken::device(name) };
     create(
         call,
-        || call.team.make_token(by, new.clone()),
+        || call.team.tokens().make(by, new.clone()),
         |(device, secret)| {
             let Token { id, name, user, .. } = device.clone();
             Reply::json(StatusCode::CREATED, &RegisteredDevice { id, name, user, token: secret.clone() })
@@ -72,5 +72,5 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         Ok(DeviceEntry { current: own == Some(id.as_str()), id, name, user, made: time::rfc3339(made) })
     };
     Section::of(call, user.unwrap_or_default())?
-        .fill(|after, limit| call.team.devices(user, after, limit), shown)
+        .fill(|after, limit| call.team.tokens().devices(user, after, limit), shown)
 }

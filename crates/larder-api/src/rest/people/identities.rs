@@ -45,7 +45,7 @@ pub(crate) fn provider(call: &ApiCall) -> Outcome {
 
 /// Lists the linked identities of the caller's user, the oldest first.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let own = call.team.user(&call.by()?.user)?.record.identities;
+    let own = call.team.records().user(&call.by()?.user)?.record.identities;
     let shown = |linked: LinkedIdentity| {
         let LinkedIdentity { id, issuer, label, made, .. } = linked;
         Ok(LinkedLogIn { id, issuer, label, made: time::rfc3339(made) })
@@ -57,6 +57,6 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
 /// Unlinks an identity from the caller's user.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
     call.json::<CurrentPassword>()?;
-    call.team.unlink_identity(call.by()?, call.param("id"))?;
+    call.team.logins().unlink_identity(call.by()?, call.param("id"))?;
     Ok(Reply::empty())
 }

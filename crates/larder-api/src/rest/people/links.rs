@@ -52,18 +52,18 @@ impl From<LogInLink> for LogInLinkEntry {
 
 /// Makes a link for the caller's user.
 pub(crate) fn add(call: &ApiCall) -> Outcome {
-    let (link, secret) = call.team.make_log_in_link(call.by()?)?;
+    let (link, secret) = call.team.logins().make_log_in_link(call.by()?)?;
     Ok(Reply::ok(&CreatedLogInLink { link: link.into(), secret }))
 }
 
 /// Returns a link of the caller's user.
 pub(crate) fn one(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&LogInLinkEntry::from(call.team.log_in_link(call.by()?, call.param("id"))?)))
+    Ok(Reply::ok(&LogInLinkEntry::from(call.team.logins().log_in_link(call.by()?, call.param("id"))?)))
 }
 
 /// Begins a session with a link.
 pub(crate) fn log_in(call: &ApiCall) -> Outcome {
     let LinkLogIn { user, secret } = call.json()?;
-    let (session, cookie) = call.team.begin_session_by_link(&user, &secret, call.sender())?;
+    let (session, cookie) = call.team.logins().begin_session_by_link(&user, &secret, call.sender())?;
     Ok(logged_in(session, cookie))
 }

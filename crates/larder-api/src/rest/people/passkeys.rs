@@ -101,13 +101,13 @@ impl From<Passkey> for PasskeyEntry {
 
 /// Returns a challenge.
 pub(crate) fn challenge(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&PasskeyChallenge { challenge: call.team.passkey_challenge()? }))
+    Ok(Reply::ok(&PasskeyChallenge { challenge: call.team.logins().passkey_challenge()? }))
 }
 
 /// Begins a session with a passkey.
 pub(crate) fn log_in(call: &ApiCall) -> Outcome {
     let PasskeyLogIn { signature } = call.json()?;
-    let (session, secret) = call.team.begin_session_by_passkey(&signature, call.sender())?;
+    let (session, secret) = call.team.logins().begin_session_by_passkey(&signature, call.sender())?;
     Ok(logged_in(session, secret))
 }
 
@@ -115,9 +115,9 @@ pub(crate) fn log_in(call: &ApiCall) -> Outcome {
 pub(crate) fn options(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     Ok(Reply::ok(&PasskeyOptions {
-        challenge: call.team.passkey_challenge()?,
-        user_handle: call.team.passkey_handle(by)?,
-        credentials: call.team.passkeys(by)?.into_iter().map(|passkey| passkey.credential).collect(),
+        challenge: call.team.logins().passkey_challenge()?,
+        user_handle: call.team.logins().passkey_handle(by)?,
+        credentials: call.team.logins().passkeys(by)?.into_iter().map(|passkey| passkey.credential).collect(),
     }))
 }
 
@@ -128,14 +128,14 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     create(
         call,
-        || call.team.add_passkey(by, &new),
+        || call.team.logins().add_passkey(by, &new),
         |passkey| Reply::json(StatusCode::CREATED, &PasskeyEntry::from(passkey.clone())),
     )
 }
 
 /// Lists the passkeys of the caller's user, the oldest first.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let own = call.team.passkeys(call.by()?)?;
+    let own = call.team.logins().passkeys(call.by()?)?;
     let key = |passkey: &Passkey| key_by_time(passkey.made, &passkey.id);
     Section::of(call, "")?.fill_from(own, key, |passkey| Ok(PasskeyEntry::from(passkey)))
 }
@@ -143,18 +143,22 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
 /// Renames a passkey.
 pub(crate) fn rename(call: &ApiCall) -> Outcome {
     let PasskeyChange { name } = call.json()?;
-    Ok(Reply::ok(&PasskeyEntry::from(call.team.rename_passkey(call.by()?, call.param("id"), &name)?)))
+    Ok(Reply::ok(&PasskeyEntry::from(call.team.logins().rename_passkey(
+        call.by()?,
+        call.param("id"),
+        &name,
+    )?)))
 }
 
 /// Removes a passkey.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    call.team.remove_passkey(call.by()?, call.param("id")).map_err(refused)?;
+    call.team.logins().remove_passkey(call.by()?, call.param("id")).map_err(refused)?;
     Ok(Reply::empty())
 }
 
 /// Sets whether the password needs a passkey.
 pub(crate) fn set_need(call: &ApiCall) -> Outcome {
     let PasskeyNeed { needed, .. } = call.json()?;
-    call.team.set_passkey_need(call.by()?, needed).map_err(refused)?;
+    call.team.logins().set_passkey_need(call.by()?, needed).map_err(refused)?;
     Ok(Reply::empty())
 }

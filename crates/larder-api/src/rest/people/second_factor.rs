@@ -36,7 +36,7 @@ pub(crate) struct RecoveryCodes {
 /// Makes a secret for the app. Nothing changes before the first code was sent.
 pub(crate) fn begin(call: &ApiCall) -> Outcome {
     call.json::<CurrentPassword>()?;
-    let TotpSecret { secret, uri } = call.team.begin_second_factor(call.by()?).map_err(refused)?;
+    let TotpSecret { secret, uri } = call.team.logins().begin_second_factor(call.by()?).map_err(refused)?;
     Ok(Reply::ok(&NewTotp { secret, uri }))
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn confirm(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     create(
         call,
-        || call.team.confirm_second_factor(by, &code),
+        || call.team.logins().confirm_second_factor(by, &code),
         |codes| Reply::ok(&RecoveryCodes { recovery_codes: codes.clone() }),
     )
 }
@@ -54,6 +54,6 @@ pub(crate) fn confirm(call: &ApiCall) -> Outcome {
 /// Turns the second factor off.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
     call.json::<CurrentPassword>()?;
-    call.team.end_second_factor(call.by()?).map_err(refused)?;
+    call.team.logins().end_second_factor(call.by()?).map_err(refused)?;
     Ok(Reply::empty())
 }

@@ -64,8 +64,11 @@ pub(crate) struct SessionEntry {
 /// Begins a session.
 pub(crate) fn log_in(call: &ApiCall) -> Outcome {
     let by = call.by()?;
-    let begun =
-        if call.earlier.is_brief { call.team.begin_brief_session(by) } else { call.team.begin_session(by) };
+    let begun = if call.earlier.is_brief {
+        call.team.logins().begin_brief_session(by)
+    } else {
+        call.team.logins().begin_session(by)
+    };
     let (session, secret) = begun?;
     Ok(logged_in(session, secret))
 }
@@ -81,7 +84,7 @@ pub(super) fn logged_in(session: BrowserSession, secret: String) -> Reply {
 pub(crate) fn log_out(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     if let Some(session) = by.session() {
-        call.team.end_session(by, &session.id)?;
+        call.team.logins().end_session(by, &session.id)?;
     }
     Ok(Reply::empty().with_cookie(None))
 }
@@ -101,17 +104,17 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         })
     };
     let key = |listed: &ListedSession| key_by_time(listed.session.made, &listed.session.id);
-    Section::of(call, "")?.fill_from(call.team.sessions(by)?, key, shown)
+    Section::of(call, "")?.fill_from(call.team.logins().sessions(by)?, key, shown)
 }
 
 /// Ends a session of the caller's user.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    call.team.end_session(call.by()?, call.param("id"))?;
+    call.team.logins().end_session(call.by()?, call.param("id"))?;
     Ok(Reply::empty())
 }
 
 /// Ends all sessions of the caller's user.
 pub(crate) fn remove_all(call: &ApiCall) -> Outcome {
-    call.team.end_sessions(call.by()?)?;
+    call.team.logins().end_sessions(call.by()?)?;
     Ok(Reply::empty().with_cookie(None))
 }

@@ -27,11 +27,11 @@ impl ToSchema for PageSettings {}
 
 /// Returns the settings of the caller's user.
 pub(crate) fn all(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&PageSettings(call.team.preferences(call.by()?)?)))
+    Ok(Reply::ok(&PageSettings(call.team.logins().preferences(call.by()?)?)))
 }
 
 /// Changes some of them.
 pub(crate) fn update(call: &ApiCall) -> Outcome {
     let PageSettings(changed) = call.json()?;
-    Ok(Reply::ok(&PageSettings(call.team.change_preferences(call.by()?, &changed)?)))
+    Ok(Reply::ok(&PageSettings(call.team.logins().change_preferences(call.by()?, &changed)?)))
 }

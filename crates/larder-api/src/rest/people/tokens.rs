@@ -103,7 +103,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         }
         Some(user) => {
             // A wrong name must not look like a user without any.
-            team.user(user)?;
+            team.records().user(user)?;
             Some(user)
         }
         None if by.manages_all_tokens() => None,
@@ -111,7 +111,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     };
     let user = user.map(String::as_str);
     Section::of(call, user.unwrap_or_default())?
-        .fill(|after, limit| team.tokens(user, after, limit), |token| shown(team, &token))
+        .fill(|after, limit| team.tokens().list(user, after, limit), |token| shown(team, &token))
 }
 
 /// Creates an app password for the caller's user.
@@ -120,7 +120,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let team = &call.team;
     let by = call.by()?;
     let project = match &project {
-        Some(project) => Some(team.listed(by, project)?.project.record),
+        Some(project) => Some(team.projects().listed(by, project)?.project.record),
         None => None,
     };
     let only = project.as_ref().map(|project| project.number);
@@ -128,7 +128,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let new = NewToken { name, kind: TokenKind::App, scopes, only, expires, replaces: None };
     create(
         call,
-        || team.make_token(by, new.clone()),
+        || team.tokens().make(by, new.clone()),
         |(token, secret)| {
             // The request may have named the project, and entries have its id.
             let entry = entry(token, project.as_ref().map(|project| project.id.clone()), None);
@@ -142,25 +142,25 @@ pub(crate) fn rename(call: &ApiCall) -> Outcome {
     let TokenChange { name } = call.json()?;
     let team = &call.team;
     let by = call.by()?;
-    let id = team.token_named(by, call.param("id"))?.id;
-    team.rename_token(by, &id, &name)?;
-    Ok(Reply::ok(&shown(team, &team.token(by, &id)?.record)?))
+    let id = team.tokens().named(by, call.param("id"))?.id;
+    team.tokens().rename(by, &id, &name)?;
+    Ok(Reply::ok(&shown(team, &team.tokens().find(by, &id)?.record)?))
 }
 
 /// Removes a token. A device may also call itself `current`.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
     let by = call.by()?;
-    let token = call.team.token_named(by, call.param("id"))?;
-    call.team.remove_token(by, &token.id)?;
+    let token = call.team.tokens().named(by, call.param("id"))?;
+    call.team.tokens().remove(by, &token.id)?;
     Ok(Reply::empty())
 }
 
 fn shown(team: &Team, token: &Token) -> Result<TokenEntry> {
     let project = match token.only {
-        Some(number) => team.project_id(number)?,
+        Some(number) => team.projects().id_of(number)?,
         None => None,
     };
-    Ok(entry(token, project, team.last_use(token)?))
+    Ok(entry(token, project, team.records().last_use(token)?))
 }
 
 fn entry(token: &Token, project: Option<String>, last: Option<LastUse>) -> TokenEntry {

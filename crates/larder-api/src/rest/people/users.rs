@@ -180,14 +180,14 @@ pub struct ChangedPassword {
 /// Returns the user who is logged in.
 pub(crate) fn me(call: &ApiCall) -> Outcome {
     let by = call.by()?;
-    let account = call.team.user(&by.user)?.record;
+    let account = call.team.records().user(&by.user)?.record;
     let totp = account.has_totp();
     let csrf_token = by.session().map(BrowserSession::csrf_token);
     let Account { name, server_role, quota_bytes, passkeys, needs_passkey, .. } = account;
     // Credentials for one project say nothing about the others.
     let quota = quota_bytes.filter(|_| by.only.is_none());
-    let used = by.only.is_none().then(|| call.team.used_by(&name)).transpose()?;
-    let space = by.only.is_none().then(|| call.team.space_of(by)).transpose()?;
+    let used = by.only.is_none().then(|| call.team.drives().used_by(&name)).transpose()?;
+    let space = by.only.is_none().then(|| call.team.projects().space_of(by)).transpose()?;
     let storage = space.map(|space| UserStorage {
         used: space.used_bytes,
         total: space.used_bytes.saturating_add(space.available_bytes),
@@ -210,34 +210,37 @@ pub(crate) fn me(call: &ApiCall) -> Outcome {
 pub(crate) fn set_password(call: &ApiCall) -> Outcome {
     let OwnPassword { password, end_devices, .. } = call.json()?;
     let new = NewPassword { password, end_devices };
-    let devices = call.team.change_password(call.by()?, &new, call.earlier.session.as_deref())?;
+    let devices = call.team.accounts().change_password(call.by()?, &new, call.earlier.session.as_deref())?;
     Ok(Reply::ok(&ChangedPassword { devices }))
 }
 
 /// Lists the users by name.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
     let team = &call.team;
-    Section::of(call, "")?.fill(|after, limit| team.users(after, limit), |account| shown(team, account))
+    Section::of(call, "")?
+        .fill(|after, limit| team.accounts().list(after, limit), |account| shown(team, account))
 }
 
 /// Lists users whose name begins with the text in the query.
 pub(crate) fn people(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let start = call.named("q")?;
-    Section::of(call, &start)?
-        .fill(|after, limit| call.team.people(by, &start, after, limit), |name| Ok(Person { name }))
+    Section::of(call, &start)?.fill(
+        |after, limit| call.team.accounts().people(by, &start, after, limit),
+        |name| Ok(Person { name }),
+    )
 }
 
 /// Returns a user.
 pub(crate) fn one(call: &ApiCall) -> Outcome {
-    let account = call.team.user(call.param("name"))?;
+    let account = call.team.records().user(call.param("name"))?;
     Ok(Reply::ok(&with_version(&call.team, account)?))
 }
 
 /// Adds a user.
 pub(crate) fn add(call: &ApiCall) -> Outcome {
     let NewUser { name, password, server_role, role, email, quota } = call.json()?;
-    let generated = password.is_none().then(|| call.team.new_password());
+    let generated = password.is_none().then(|| call.team.accounts().new_password());
     let new = larder_team::NewUser {
         name,
         password: password.or_else(|| generated.clone()).unwrap_or_default(),
@@ -249,7 +252,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     create(
         call,
-        || call.team.add_user(by, new.clone()),
+        || call.team.accounts().add(by, new.clone()),
         |account| {
             let user = of_account(account.clone(), role);
             Reply::json(StatusCode::CREATED, &AddedUser { user, password: generated.clone() })
@@ -283,9 +286,9 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
     let team = &call.team;
     let by = call.by()?;
     let name = call.param("name");
-    team.check_change(by, name, &new)?;
-    let read = || team.user(name);
-    let changed = change(if_version, read, |seen| team.change_user(by, seen, new.clone()))?;
+    team.accounts().check_change(by, name, &new)?;
+    let read = || team.records().user(name);
+    let changed = change(if_version, read, |seen| team.accounts().change(by, seen, new.clone()))?;
     Ok(Reply::ok(&with_version(team, changed)?))
 }
 
@@ -304,9 +307,9 @@ fn with_version(team: &Team, account: Versioned<Account>) -> Result<User> {
 }
 
 fn shown(team: &Team, account: Account) -> Result<User> {
-    let role = team.role_in(ProjectNumber::HOME, &account.name)?;
-    let used = team.used_by(&account.name)?;
-    let tokens = team.count_tokens(&account.name)? as u64;
+    let role = team.access().role_in(ProjectNumber::HOME, &account.name)?;
+    let used = team.drives().used_by(&account.name)?;
+    let tokens = team.tokens().count(&account.name)? as u64;
     Ok(User { used, tokens, ..of_account(account, role) })
 }
 

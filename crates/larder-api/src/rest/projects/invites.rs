@@ -100,7 +100,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let project = call.param("project");
     Section::of(call, "")?
-        .fill(|after, limit| call.team.invites(by, project, after, limit), |invite| Ok(shown(&invite)))
+        .fill(|after, limit| call.team.invites().list(by, project, after, limit), |invite| Ok(shown(&invite)))
 }
 
 /// Makes an invitation.
@@ -115,7 +115,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let project = call.param("project");
     create(
         call,
-        || call.team.make_invite(by, project, &new),
+        || call.team.invites().make(by, project, &new),
         |(invite, secret)| {
             let link = call.team.link(&format!("/invite/{secret}"));
             let created = CreatedInvite { invite: shown(invite), token: secret.clone(), link };
@@ -126,13 +126,13 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
 
 /// Removes an invitation.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    call.team.remove_invite(call.by()?, call.param("project"), call.param("id")).map_err(refused)?;
+    call.team.invites().remove(call.by()?, call.param("project"), call.param("id")).map_err(refused)?;
     Ok(Reply::empty())
 }
 
 /// Describes an invitation, also for people without an account.
 pub(crate) fn one(call: &ApiCall) -> Outcome {
-    let (invite, project) = call.team.invitation(call.param("token"))?;
+    let (invite, project) = call.team.invites().invitation(call.param("token"))?;
     let larder_team::Invite { role, by, expires, .. } = invite;
     Ok(Reply::ok(&Invitation { project, role, by, expires: time::rfc3339(expires) }))
 }
@@ -144,7 +144,7 @@ pub(crate) fn accept(call: &ApiCall) -> Outcome {
     let NewAccount { name, password } = call.json()?;
     if name.is_none() && password.is_none() {
         let by = call.by().map_err(|failure| failure.hint("or send a name and a password to sign up"))?;
-        return create(call, || team.accept_invite(by, token), membership);
+        return create(call, || team.invites().accept(by, token), membership);
     }
     if call.caller.is_some() {
         return Err(Failure::invalid("name", "expected none from a user who is logged in"));
@@ -152,7 +152,7 @@ pub(crate) fn accept(call: &ApiCall) -> Outcome {
     let name = name.ok_or_else(|| Failure::invalid("name", "missing"))?;
     let password = password.ok_or_else(|| Failure::invalid("password", "missing"))?;
     let new = SignUp::new(name, password, call.client.clone());
-    create(call, || team.sign_up(token, &new), membership)
+    create(call, || team.invites().sign_up(token, &new), membership)
 }
 
 fn membership(joined: &Joined) -> Reply {

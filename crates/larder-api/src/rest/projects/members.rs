@@ -55,7 +55,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let project = call.param("project");
     Section::of(call, "")?
-        .fill(|after, limit| call.team.members(by, project, after, limit), |member| Ok(shown(&member)))
+        .fill(|after, limit| call.team.members().list(by, project, after, limit), |member| Ok(shown(&member)))
 }
 
 /// Adds a member.
@@ -66,7 +66,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let project = call.param("project");
     create(
         call,
-        || call.team.add_member(by, project, new.clone()),
+        || call.team.members().add(by, project, new.clone()),
         |member| Reply::json(StatusCode::CREATED, &shown(member)),
     )
 }
@@ -80,21 +80,21 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
     let change = larder_team::NewMember { user, role };
     let by = call.by()?;
     let project = call.param("project");
-    let member = call.team.change_member(by, project, &change).map_err(refused)?;
+    let member = call.team.members().change(by, project, &change).map_err(refused)?;
     Ok(Reply::ok(&shown(&member)))
 }
 
 /// Removes a member. The user is in the path or in the query.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
     let user = call.named("user")?;
-    call.team.remove_member(call.by()?, call.param("project"), &user).map_err(refused)?;
+    call.team.members().remove(call.by()?, call.param("project"), &user).map_err(refused)?;
     Ok(Reply::empty())
 }
 
 /// Makes a user an owner. If this user or an admin sends the request, the user also becomes the payer.
 pub(crate) fn transfer(call: &ApiCall) -> Outcome {
     let NewOwner { user } = call.json()?;
-    call.team.transfer_project(call.by()?, call.param("project"), &user).map_err(refused)?;
+    call.team.members().transfer_project(call.by()?, call.param("project"), &user).map_err(refused)?;
     super::one(call)
 }
 

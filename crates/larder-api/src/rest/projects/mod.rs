@@ -97,12 +97,12 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let is_deleted = call.query()?.flag("deleted")?;
     let filter = if is_deleted { "deleted" } else { "" };
     Section::of(call, filter)?
-        .fill(|after, limit| team.projects(by, is_deleted, after, limit), |listed| Ok(shown(listed)))
+        .fill(|after, limit| team.projects().list(by, is_deleted, after, limit), |listed| Ok(shown(listed)))
 }
 
 /// Returns a project.
 pub(crate) fn one(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&shown(call.team.listed(call.by()?, call.param("project"))?)))
+    Ok(Reply::ok(&shown(call.team.projects().listed(call.by()?, call.param("project"))?)))
 }
 
 /// Adds a project. The caller becomes its owner.
@@ -115,7 +115,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let new = larder_team::NewProject { name: named(&name)?, quota_bytes: quota, history_days };
     create(
         call,
-        || call.team.add_project(by, new.clone()),
+        || call.team.projects().add(by, new.clone()),
         |project| {
             let added = of_record(project.clone(), name.clone(), Some(Role::Owner));
             Reply::json(StatusCode::CREATED, &added)
@@ -130,27 +130,27 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let id = call.param("project");
     if quota.is_some() {
-        team.check(by, id, ProjectAction::Administer)?;
+        team.access().check(by, id, ProjectAction::Administer)?;
     }
     let name = name.map(|name| named(&name)).transpose()?;
     let new = larder_team::ProjectChange { name, quota_bytes: quota, history_days };
     // A new name can be the one in the URL.
-    let id = team.listed(by, id)?.project.record.id;
-    let read = || team.listed(by, &id).map(|listed| listed.project);
-    change(if_version, read, |seen| team.change_project(by, seen, new.clone()))?;
-    Ok(Reply::ok(&shown(team.listed(by, &id)?)))
+    let id = team.projects().listed(by, id)?.project.record.id;
+    let read = || team.projects().listed(by, &id).map(|listed| listed.project);
+    change(if_version, read, |seen| team.projects().change(by, seen, new.clone()))?;
+    Ok(Reply::ok(&shown(team.projects().listed(by, &id)?)))
 }
 
 /// Deletes a project, which can be restored for some time.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    let purged_at = call.team.delete_project(call.by()?, call.param("project"))?;
+    let purged_at = call.team.projects().delete(call.by()?, call.param("project"))?;
     let deleted = DeletedProject { purged_at: time::rfc3339(purged_at) };
     Ok(Reply::json(StatusCode::ACCEPTED, &deleted))
 }
 
 /// Restores a deleted project.
 pub(crate) fn restore(call: &ApiCall) -> Outcome {
-    call.team.restore_project(call.by()?, call.param("project"))?;
+    call.team.projects().restore(call.by()?, call.param("project"))?;
     one(call)
 }
 

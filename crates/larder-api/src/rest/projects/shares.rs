@@ -109,7 +109,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let project = call.param("project");
     // A read ends early if the present paths are long.
     Section::of(call, "")?.in_one_read().fill(
-        |after, limit| call.team.shares(by, project, after, limit),
+        |after, limit| call.team.shares().list(by, project, after, limit),
         |listed| Ok(shown(&call.team, &listed)),
     )
 }
@@ -117,9 +117,10 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
 /// Lists the share links that the caller has made, in all projects.
 pub(crate) fn list_own(call: &ApiCall) -> Outcome {
     let by = call.by()?;
-    Section::of(call, "")?
-        .in_one_read()
-        .fill(|after, limit| call.team.own_shares(by, after, limit), |listed| Ok(shown(&call.team, &listed)))
+    Section::of(call, "")?.in_one_read().fill(
+        |after, limit| call.team.shares().list_own(by, after, limit),
+        |listed| Ok(shown(&call.team, &listed)),
+    )
 }
 
 /// Makes a share link.
@@ -138,8 +139,8 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let team = &call.team;
     let make = || -> Result<Prepared<CreatedShare>> {
         let Prepared { value: (link, token), changes, records } =
-            team.make_share(by, call.param("project"), &new)?;
-        let share = shown(team, &team.listed_share(by, link)?);
+            team.shares().make(by, call.param("project"), &new)?;
+        let share = shown(team, &team.shares().listed(by, link)?);
         Ok(Prepared { value: CreatedShare { share, token }, changes, records })
     };
     create(call, make, |created| Reply::json(StatusCode::CREATED, created))
@@ -153,14 +154,14 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
     let change = ShareChange { kind, expires, password, downloads, files };
     let by = call.by()?;
     let [project, id] = ["project", "id"].map(|name| call.param(name));
-    call.team.change_share(by, project, id, &change).map_err(refused)?;
-    Ok(Reply::ok(&shown(&call.team, &call.team.share(by, project, id)?)))
+    call.team.shares().change(by, project, id, &change).map_err(refused)?;
+    Ok(Reply::ok(&shown(&call.team, &call.team.shares().find(by, project, id)?)))
 }
 
 /// Removes a share link.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
     let project = call.param("project");
-    call.team.remove_share(call.by()?, project, call.param("id")).map_err(refused)?;
+    call.team.shares().remove(call.by()?, project, call.param("id")).map_err(refused)?;
     Ok(Reply::empty())
 }
 

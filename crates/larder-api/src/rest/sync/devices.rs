@@ -98,7 +98,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     }
     let user = if by.manages_all_tokens() { named.as_deref() } else { Some(by.user.as_str()) };
     Section::of(call, user.unwrap_or_default())?
-        .fill(|after, limit| call.team.devices(user, after, limit), |device| shown(call, by, device))
+        .fill(|after, limit| call.team.tokens().devices(user, after, limit), |device| shown(call, by, device))
 }
 
 /// Returns a device.
@@ -123,7 +123,8 @@ pub(crate) fn order(call: &ApiCall) -> Outcome {
     if file.is_some() && project.is_none() {
         return Err(Failure::invalid("project", "missing"));
     }
-    let entered = project.map(|project| call.team.enter(by, &project, ProjectAction::Read)).transpose()?;
+    let entered =
+        project.map(|project| call.team.access().enter(by, &project, ProjectAction::Read)).transpose()?;
     let project = entered.map(|entered| entered.number);
     if online(call).is_some_and(|online| online.order(&device.id, project, DeviceOrder { action, file })) {
         return Ok(Reply::empty());
@@ -149,7 +150,7 @@ pub(crate) fn report(call: &ApiCall) -> Outcome {
 fn device(call: &ApiCall) -> Result<Token, Failure> {
     let by = call.by()?;
     by.must_open_all_projects()?;
-    let token = call.team.token_named(by, call.param("id"))?;
+    let token = call.team.tokens().named(by, call.param("id"))?;
     if token.kind == TokenKind::Device {
         return Ok(token);
     }
@@ -166,12 +167,12 @@ fn shown(call: &ApiCall, by: &Caller, device: Token) -> Result<Device> {
     let last_seen = if is_online {
         Some(call.team.home().now())
     } else {
-        call.team.last_use(&device)?.map(|last| last.at)
+        call.team.records().last_use(&device)?.map(|last| last.at)
     };
     let mut state = None;
     let own = online(call).filter(|_| device.user == by.user);
     for (project, report) in own.map(|online| online.reports(&device.id)).unwrap_or_default() {
-        let Some(project) = call.team.project_id(project)? else { continue };
+        let Some(project) = call.team.projects().id_of(project)? else { continue };
         state.get_or_insert_with(|| DeviceState::empty(&report)).add(project, report);
     }
     Ok(Device {

@@ -67,7 +67,7 @@ fn answer(call: &ApiCall, new: Option<UserLimits>) -> Outcome {
     let by = call.by()?;
     let device = match call.param("id") {
         "" => None,
-        name => Some(call.team.token_named(by, name)?.id),
+        name => Some(call.team.tokens().named(by, name)?.id),
     };
     let UserLimits { up, down } = limiter(call)?.limits(by, device.as_deref(), new)?;
     let windows = week::windows(&up, &down).into_iter().map(SpeedWindow::from).collect();

@@ -51,7 +51,7 @@ pub struct NewRunReport {
 
 /// Gives a device its next run, if that is due.
 pub(crate) fn claim(call: &ApiCall) -> Outcome {
-    let RunClaim { run, next } = call.team.claim_run(Some(call.by()?))?;
+    let RunClaim { run, next } = call.team.schedules().claim_run(Some(call.by()?))?;
     let run = run.map(|ClaimedRun { lease, ends, schedule }| DueRun {
         lease,
         ends_at: ends.map(time::rfc3339),
@@ -65,6 +65,6 @@ pub(crate) fn report(call: &ApiCall) -> Outcome {
     let NewRunReport { lease, done, counts, error, retry } = call.json()?;
     let outcome = RunOutcome { counts, error };
     let report = RunReport { lease, is_over: done, outcome, may_retry: retry };
-    call.team.report_run(Some(call.by()?), call.param("id"), &report)?;
+    call.team.schedules().report_run(Some(call.by()?), call.param("id"), &report)?;
     Ok(Reply::empty())
 }

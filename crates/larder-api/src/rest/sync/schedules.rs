@@ -166,7 +166,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
     let new = larder_team::NewSchedule { task: new.scheduled(call)?, timing, time_zone };
     create(
         call,
-        || call.team.make_schedule(by, &new),
+        || call.team.schedules().make(by, &new),
         |schedule| Reply::json(StatusCode::CREATED, &shown(schedule)),
     )
 }
@@ -178,7 +178,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     by.must_open_all_projects()?;
     let filter = if of_server { "server" } else { "" };
     Section::of(call, filter)?.fill(
-        |after, limit| call.team.schedules(by, of_server, after, limit),
+        |after, limit| call.team.schedules().list(by, of_server, after, limit),
         |schedule| Ok(shown(&schedule)),
     )
 }
@@ -200,19 +200,19 @@ pub(crate) fn disable(call: &ApiCall) -> Outcome {
 }
 
 fn switch(call: &ApiCall, is_enabled: bool) -> Outcome {
-    let schedule = call.team.switch_schedule(call.by()?, call.param("id"), is_enabled)?;
+    let schedule = call.team.schedules().switch(call.by()?, call.param("id"), is_enabled)?;
     Ok(Reply::ok(&shown(&schedule)))
 }
 
 /// Lets a schedule run now.
 pub(crate) fn run(call: &ApiCall) -> Outcome {
     let by = call.by()?;
-    create(call, || call.team.hurry_schedule(by, call.param("id")), |schedule| Reply::ok(&shown(schedule)))
+    create(call, || call.team.schedules().hurry(by, call.param("id")), |schedule| Reply::ok(&shown(schedule)))
 }
 
 /// Removes a schedule, and cancels its run.
 pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    call.team.remove_schedule(call.by()?, call.param("id"))?;
+    call.team.schedules().remove(call.by()?, call.param("id"))?;
     Ok(Reply::empty())
 }
 
@@ -243,7 +243,7 @@ impl NewSchedule {
     fn scheduled(self, call: &ApiCall) -> Result<ScheduledTask, Failure> {
         let device = match (self.device_id, self.task) {
             (None, Some(task)) => return Ok(ScheduledTask::Server(task)),
-            (Some(id), None) => call.team.device_named(call.by()?, &id)?.id,
+            (Some(id), None) => call.team.tokens().device_named(call.by()?, &id)?.id,
             _ => return Err(Failure::invalid("device_id", "expected a device, or a task of the server")),
         };
         let remote_path = self.remote_path.unwrap_or_else(|| HOME.to_owned());

@@ -97,8 +97,8 @@ pub(super) fn device_in(
     project: Option<&str>,
 ) -> Result<(Token, ProjectHandle), Failure> {
     let by = call.by()?;
-    let device = call.team.device_named(by, id)?;
-    let entered = call.team.enter(by, project.unwrap_or(HOME), ProjectAction::Read)?;
+    let device = call.team.tokens().device_named(by, id)?;
+    let entered = call.team.access().enter(by, project.unwrap_or(HOME), ProjectAction::Read)?;
     Ok((device, entered))
 }
 

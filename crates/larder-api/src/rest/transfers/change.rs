@@ -79,11 +79,11 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let id = call.param("id");
     if let Some(status) = change.status.take() {
-        let TransferStatus { transfer, .. } = call.team.transfer(by, &entered, id)?;
+        let TransferStatus { transfer, .. } = call.team.transfers().status(by, &entered, id)?;
         change = change.for_status(status, transfer.file.total_bytes())?;
     }
-    let input = change.input(|report| call.team.fault_of(by, &entered, id, report))?;
-    let changed = call.team.change_transfer(by, &entered, id, &input).map_err(refused)?;
+    let input = change.input(|report| call.team.transfers().fault_of(by, &entered, id, report))?;
+    let changed = call.team.transfers().change(by, &entered, id, &input).map_err(refused)?;
     Ok(Reply::ok(&shown(changed)))
 }
 

@@ -111,24 +111,26 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let entered = files::enter(call, ProjectAction::Read)?;
     let filter = TransferFilter { project: &entered, state };
     let by = call.by()?;
-    Section::of(call, status.as_deref().unwrap_or_default())?
-        .at_most(LONG_ENTRIES_MAX)
-        .fill(|after, limit| call.team.transfers(by, &filter, after, limit), |status| Ok(shown(status)))
+    Section::of(call, status.as_deref().unwrap_or_default())?.at_most(LONG_ENTRIES_MAX).fill(
+        |after, limit| call.team.transfers().list(by, &filter, after, limit),
+        |status| Ok(shown(status)),
+    )
 }
 
 /// Returns a transfer.
 pub(crate) fn one(call: &ApiCall) -> Outcome {
     let entered = files::enter(call, ProjectAction::Read)?;
-    Ok(Reply::ok(&shown(call.team.transfer(call.by()?, &entered, call.param("id"))?)))
+    Ok(Reply::ok(&shown(call.team.transfers().status(call.by()?, &entered, call.param("id"))?)))
 }
 
 /// Lists the events of a transfer.
 pub(crate) fn events(call: &ApiCall) -> Outcome {
     let entered = files::enter(call, ProjectAction::Read)?;
     let section = Section::of(call, "")?;
-    let TransferStatus { transfer, .. } = call.team.transfer(call.by()?, &entered, call.param("id"))?;
+    let TransferStatus { transfer, .. } =
+        call.team.transfers().status(call.by()?, &entered, call.param("id"))?;
     section.fill(
-        |after, limit| call.team.transfer_events(&transfer, after, limit),
+        |after, limit| call.team.transfers().events(&transfer, after, limit),
         |logged| Ok(shown_event(logged)),
     )
 }

@@ -142,7 +142,7 @@ pub(crate) fn request(call: &ApiCall) -> Outcome {
     let entered = files::enter(call, ProjectAction::Read)?;
     let by = call.by()?;
     let device = match &device_id {
-        Some(id) => Some(call.team.device_named(by, id)?.id),
+        Some(id) => Some(call.team.tokens().device_named(by, id)?.id),
         None => by.token().map(|own| own.id.clone()),
     };
     let node = entered.drive.resolve(&path)?;
@@ -153,14 +153,14 @@ pub(crate) fn request(call: &ApiCall) -> Outcome {
     let ttl_ns = ttl_ns.map(|ttl| ttl.saturating_mul(NS_PER_MS));
     let ends = ttl_ns.map(|ttl| Timestamp(entered.drive.now().0.saturating_add(ttl)));
     let new = NewTransfer { node, path: path_text(&path), hash, device, priority, ends };
-    let transfer = call.team.new_transfer(by, &entered, &new)?;
+    let transfer = call.team.transfers().new_transfer(by, &entered, &new)?;
     let is_delta = request_mode == Some(RequestMode::Delta);
     let request = FileRequest { team: &call.team, by, entered, path: new.path, is_delta };
     create_and(
         call,
-        || call.team.request_transfer(&transfer),
+        || call.team.transfers().request(&transfer),
         |requested| Reply::ok(&request.answer(&requested.transfer)),
-        |requested| call.team.report_request(requested),
+        |requested| call.team.transfers().report_request(requested),
     )
 }
 
@@ -183,7 +183,7 @@ impl FileRequest<'_> {
         let is_receiver = by.token().is_some_and(|own| transfer.device.as_ref() == Some(&own.id));
         let is_direct = match source {
             Some(TransferSource::Device(sender)) if is_receiver && *is_delta => {
-                team.is_reachable(by, entered.number, sender)
+                team.holders().is_reachable(by, entered.number, sender)
             }
             _ => false,
         };

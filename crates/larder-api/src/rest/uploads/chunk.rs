@@ -67,7 +67,7 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     let number: Option<u64> = number.parse().ok().filter(|_| is_number);
     let number = number.ok_or_else(|| Failure::invalid("number", "expected the number of a chunk"))?;
     let seen = id.clone();
-    let upload = run(&lane, &call, move |team, by| Ok(team.upload(by, &seen)?.upload)).await?;
+    let upload = run(&lane, &call, move |team, by| Ok(team.uploads().status(by, &seen)?.upload)).await?;
     let length_bytes = length_of(&upload, number)?;
     let form = form_of(&headers)?;
     // The hash in a form may be of either kind, and may come after the chunk.
@@ -80,7 +80,7 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     };
     let own = id.clone();
     let offset = number * upload.piece_bytes;
-    let piece = run(&lane, &call, move |team, by| team.begin_piece(by, &own, offset)).await?;
+    let piece = run(&lane, &call, move |team, by| team.uploads().begin_piece(by, &own, offset)).await?;
     let intake = Intake::new(&lane, HashedPiece::new(piece, functions));
     let mut chunk = Chunk { number, length_bytes, intake, hash };
     match form {
@@ -96,7 +96,7 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
         let wrong = || Error::invalid("the chunk arrived with another hash").advise("send the chunk again");
         let piece = arrived.written().and_then(|piece| piece.verified(hash.as_deref()).ok_or_else(wrong));
         piece.and_then(PieceWriter::keep).map_err(not_stored)?;
-        let status = call.team.finish_upload(call.by()?, &id)?;
+        let status = call.team.uploads().finish(call.by()?, &id)?;
         Ok::<_, Failure>(UploadProgress::of(&status))
     });
     let progress = stored.await?;

@@ -184,20 +184,20 @@ pub(crate) fn start(call: &ApiCall) -> Outcome {
         is_part: request.publish == Some(false),
     };
     let by = call.by()?;
-    call.team.check(by, &new.project, ProjectAction::Write)?;
+    call.team.access().check(by, &new.project, ProjectAction::Write)?;
     let reply = create(
         call,
-        || call.team.start_upload(by, new.clone()),
+        || call.team.uploads().start(by, new.clone()),
         |upload| Reply::json(StatusCode::CREATED, &started(upload)),
     )?;
     if new.size_bytes == 0 {
         let answer = reply.clone().value()?;
         let id = answer["upload_id"].as_str().unwrap_or_default();
-        if let Err(error) = call.team.finish_upload(by, id) {
+        if let Err(error) = call.team.uploads().finish(by, id) {
             // Without an Idempotency-Key, a client cannot ask again for the id of this upload. If the upload
             // cannot be cancelled, it expires.
             if call.request.is_none() {
-                let _ = call.team.cancel_upload(by, id);
+                let _ = call.team.uploads().cancel(by, id);
             }
             return Err(error.into());
         }
@@ -207,7 +207,7 @@ pub(crate) fn start(call: &ApiCall) -> Outcome {
 
 /// Returns the progress of an upload.
 pub(crate) fn progress(call: &ApiCall) -> Outcome {
-    let status = call.team.upload(call.by()?, call.param("id"))?;
+    let status = call.team.uploads().status(call.by()?, call.param("id"))?;
     Ok(Reply::ok(&UploadProgress::of(&status)))
 }
 
@@ -218,13 +218,13 @@ pub(crate) fn resume(call: &ApiCall) -> Outcome {
     let team = &call.team;
     let by = call.by()?;
     let id = call.param("id");
-    let secret = team.upload(by, id)?.upload.secret;
+    let secret = team.uploads().status(by, id)?.upload.secret;
     if request.resume_token.is_some_and(|token| token != secret) {
         return Err(Error::denied("resume_token: it belongs to another upload").into());
     }
-    team.extend_upload(by, id, request.if_version)?;
-    let status = team.finish_upload(by, id)?;
-    let missing = team.missing(&status.upload, RANGES_MAX)?;
+    team.uploads().extend(by, id, request.if_version)?;
+    let status = team.uploads().finish(by, id)?;
+    let missing = team.uploads().missing(&status.upload, RANGES_MAX)?;
     let missing_ranges: Vec<ChunkRange> =
         missing.into_iter().map(|range| chunks_of(range, status.upload.piece_bytes)).collect();
     let progress = UploadProgress::of(&status);
@@ -234,7 +234,7 @@ pub(crate) fn resume(call: &ApiCall) -> Outcome {
 
 /// Cancels an upload, and removes its chunks.
 pub(crate) fn cancel(call: &ApiCall) -> Outcome {
-    call.team.cancel_upload(call.by()?, call.param("id"))?;
+    call.team.uploads().cancel(call.by()?, call.param("id"))?;
     Ok(Reply::empty())
 }
 

@@ -11,11 +11,11 @@ use larder_team::{Caller, UploadStatus};
 use std::pin::Pin;
 
 impl Api {
-    /// Stores `body` as the piece `number` of an upload that [`larder_team::Team::start_numbered`] has
+    /// Stores `body` as the piece `number` of an upload that [`larder_team::Uploads::start_numbered`] has
     /// started. Must run on a tokio runtime.
     ///
     /// # Errors
-    /// `Invalid` if the body ends early; errors of [`larder_team::Team::begin_numbered`] and
+    /// `Invalid` if the body ends early; errors of [`larder_team::Uploads::begin_numbered`] and
     /// [`larder_team::PieceWriter`].
     ///
     /// # Cancel safety
@@ -47,7 +47,8 @@ impl Api {
             let _room = lane.room(INTAKE_BYTES).await?;
             let team = self.0.team.clone();
             let size_bytes = http_body::Body::size_hint(&body).lower();
-            let piece = lane.change(move || team.begin_numbered(&by, &upload, number, size_bytes)).await?;
+            let piece =
+                lane.change(move || team.uploads().begin_numbered(&by, &upload, number, size_bytes)).await?;
             let mut intake = Intake::new(&lane, HashedPiece::new(piece, &[]));
             while let Some(frame) = body.frame().await {
                 let frame = frame.map_err(|error| Error::invalid(format!("request body: {error}")))?;

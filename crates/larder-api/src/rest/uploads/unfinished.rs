@@ -38,7 +38,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         Ok(OpenUpload {
             id: upload.id(),
             upload_id: upload.id(),
-            project: team.project_id(upload.project)?,
+            project: team.projects().id_of(upload.project)?,
             path: upload.path,
             total_size: upload.size_bytes,
             received_size: received_bytes,
@@ -48,5 +48,5 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     };
     Section::of(call, "")?
         .at_most(LONG_ENTRIES_MAX)
-        .fill(|after, limit| team.open_uploads(by, after, limit), shown)
+        .fill(|after, limit| team.uploads().list_open(by, after, limit), shown)
 }

@@ -13,7 +13,8 @@ fn only_devices_of_owning_admins_can_give_privileges() {
     {
         let (world, ed) = world();
         let member = NewMember { user: user.to_owned(), role };
-        let set = world.team.set_member(&Caller::operator(""), "home", member).and_then(|set| set.commit());
+        let set =
+            world.team.members().set(&Caller::operator(""), "home", member).and_then(|set| set.commit());
         set.expect("the user has the role");
         let device = if keeps { world.device(user) } else { ed };
         let program = NodeId(FIRST);

@@ -41,7 +41,7 @@ impl Film {
 
 /// Connects a device that has these chunks. Returns the number of those that it has sent.
 fn connect(world: &World, device: &Caller, chunks: &[Vec<u8>]) -> Arc<AtomicUsize> {
-    let (connection, mut calls) = world.team.connect_holder(device, HOME).expect("the device connects");
+    let (connection, mut calls) = world.team.holders().connect(device, HOME).expect("the device connects");
     let sent = Arc::new(AtomicUsize::new(0));
     let count = sent.clone();
     let chunks = chunks.to_vec();
@@ -116,7 +116,8 @@ fn a_device_that_sent_wrong_content_is_not_asked_again() {
 fn a_chunk_is_not_gone_while_a_silent_device_may_have_it() {
     let world = World::new();
     let owner = Owner::new(&world, KeepHeld::Never);
-    let (_connection, calls) = world.team.connect_holder(&owner.caller, HOME).expect("the device connects");
+    let (_connection, calls) =
+        world.team.holders().connect(&owner.caller, HOME).expect("the device connects");
     // Requests on this connection fail.
     drop(calls);
     let (sender, asked) = channel();
@@ -141,7 +142,7 @@ fn open_transfers_are_not_read_for_each_chunk() {
     let film = Film::new(&world);
     film.devices.iter().for_each(|(_, device)| _ = connect(&world, device, &film.chunks));
     let vic = Caller::operator("vic");
-    let entered = world.team.enter(&vic, "home", ProjectAction::Read).expect("a member may read");
+    let entered = world.team.access().enter(&vic, "home", ProjectAction::Read).expect("a member may read");
     let node = world.drive.node(film.node).expect("the film is there");
     let request = || {
         let new = NewTransfer {
@@ -152,8 +153,8 @@ fn open_transfers_are_not_read_for_each_chunk() {
             priority: None,
             ends: None,
         };
-        let new = world.team.new_transfer(&vic, &entered, &new).expect("the film is there");
-        retry(|| world.team.request_transfer(&new)?.commit()).expect("the transfer is stored");
+        let new = world.team.transfers().new_transfer(&vic, &entered, &new).expect("the film is there");
+        retry(|| world.team.transfers().request(&new)?.commit()).expect("the transfer is stored");
     };
     (0..OPEN).for_each(|_| request());
 

@@ -47,7 +47,7 @@ fn a_full_disk_of_the_receiver_blames_no_device() {
     let world = World::new();
     let owner = Owner::new(&world, KeepHeld::Never);
     let connect =
-        |owner: &Owner| world.team.connect_holder(&owner.caller, HOME).expect("the device connects");
+        |owner: &Owner| world.team.holders().connect(&owner.caller, HOME).expect("the device connects");
     let _connections = [&owner, &owner.other(&world)].map(connect);
     let mut receiver = Receiver::new(&world);
     let source = receiver.source.clone();

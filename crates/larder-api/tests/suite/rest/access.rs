@@ -213,9 +213,14 @@ fn refusal(answer: &Answer) -> u16 {
 /// [`Row`].
 fn tokens_of(world: &World, admin: &Caller) -> [Caller; 2] {
     let token = |new: NewToken| {
-        let made = world.team.make_token(admin, new).and_then(|made| made.commit());
+        let made = world.team.tokens().make(admin, new).and_then(|made| made.commit());
         let (_, secret) = made.expect("the token is made");
-        world.team.token_caller(&secret).expect("the record is readable").expect("the token is known")
+        world
+            .team
+            .callers()
+            .token_caller(&secret)
+            .expect("the record is readable")
+            .expect("the token is known")
     };
     let program = NewToken { kind: TokenKind::App, scopes: Scopes::Admin, ..NewToken::device("backup") };
     [program, NewToken::device("laptop")].map(token)
@@ -223,8 +228,8 @@ fn tokens_of(world: &World, admin: &Caller) -> [Caller; 2] {
 
 /// Begins a session of an admin, which is `age_ns` old when this returns.
 fn session_of(world: &World, admin: &Caller, age_ns: i64) -> Caller {
-    let (_, secret) = world.team.begin_session(admin).expect("the session begins");
-    let session = world.team.session_caller(&secret).expect("the record is readable");
+    let (_, secret) = world.team.logins().begin_session(admin).expect("the session begins");
+    let session = world.team.logins().session_caller(&secret).expect("the record is readable");
     world.clock.advance(age_ns);
     session.expect("the session lasts")
 }
@@ -236,7 +241,7 @@ fn each_endpoint_answers_each_caller_as_listed() {
     let [reader, writer, expired, removed] =
         tokens.each_ref().map(|caller| caller.as_ref().map_err(|refusal| *refusal));
     let new = NewInvite { role: Role::Viewer, expires: None, uses: 1 };
-    let made = world.team.make_invite(&owner, &project, &new).and_then(|made| made.commit());
+    let made = world.team.invites().make(&owner, &project, &new).and_then(|made| made.commit());
     let (_, invite) = made.expect("the invitation is made");
     let stranger = Err(AuthError::Unknown);
     let admins = tokens_of(&world, &admin);
@@ -259,7 +264,7 @@ fn each_endpoint_answers_each_caller_as_listed() {
                 let parts = |answer: &Answer| (answer.status, answer.headers.clone(), answer.text());
                 assert_eq!(parts(&answer), parts(&nothing), "{user} learns that it exists: {line}");
             }
-            let restored = world.team.restore_project(&Caller::operator(""), &project);
+            let restored = world.team.projects().restore(&Caller::operator(""), &project);
             restored.expect("a deleted project comes back");
             status
         };

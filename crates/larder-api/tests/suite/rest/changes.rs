@@ -172,7 +172,7 @@ fn an_interrupted_batch_goes_on_where_it_was() {
     let body = json!({ "deltas": deltas }).to_string();
     let request = RequestName { user: "ann", method: "POST", path: UPDATE, key: KEY.1 };
     let request = RepeatableRequest::new(request, body.as_bytes());
-    let begun = world.team.begin_steps(&request).expect("the request begins");
+    let begun = world.team.repeats().begin_steps(&request).expect("the request begins");
     let MultiStepRequest::Open(ids) = begun else { panic!("it is the first one") };
     let killed = Actor { op_id: Some(ids.id(1)), ..actor() };
     let ops = vec![Op::Unlink { parent: ROOT, name: name("x"), what: Unlink::File }];

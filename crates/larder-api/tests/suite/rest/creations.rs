@@ -141,7 +141,7 @@ fn a_restore_whose_answer_was_not_stored_is_made_once() {
     // The server was killed between the restore and its answer.
     let request = RequestName { user: "ann", method: "POST", path: RESTORE, key: KEY.1 };
     let request = RepeatableRequest::new(request, body.to_string().as_bytes());
-    let begun = world.team.begin_steps(&request).expect("the request begins");
+    let begun = world.team.repeats().begin_steps(&request).expect("the request begins");
     let MultiStepRequest::Open(ids) = begun else { panic!("it is the first one") };
     let killed = Actor { op_id: Some(ids.id(0)), ..actor() };
     let path = DrivePath::parse("file").expect("the path is valid");

@@ -24,7 +24,7 @@ struct Laptop {
 impl Laptop {
     fn new(world: &World) -> Self {
         let authorization = world.device("ed");
-        let caller = world.team.token_caller(authorization.trim_start_matches("Bearer "));
+        let caller = world.team.callers().token_caller(authorization.trim_start_matches("Bearer "));
         let caller = caller.expect("the record is readable").expect("the token is known");
         let path = format!("/api/devices/{}", caller.token().expect("the caller is a device").id);
         Self { authorization, caller, path }

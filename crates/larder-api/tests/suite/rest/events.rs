@@ -82,7 +82,7 @@ fn members_who_join_change_and_leave_are_reported() {
     };
     let set = |role| {
         let member = NewMember { user: "vic".to_owned(), role };
-        world.team.set_member(&operator, "home", member).and_then(|set| set.commit()).expect("it is set");
+        world.team.members().set(&operator, "home", member).and_then(|set| set.commit()).expect("it is set");
     };
     set(Role::Editor);
     let event = |kind: &str, role: Option<&str>| {
@@ -95,7 +95,7 @@ fn members_who_join_change_and_leave_are_reported() {
         event
     };
     assert_eq!(last(), event("role_changed", Some("editor")));
-    world.team.remove_member(&operator, "home", "vic").expect("the member is removed");
+    world.team.members().remove(&operator, "home", "vic").expect("the member is removed");
     assert_eq!(last(), event("member_left", None));
     set(Role::Viewer);
     assert_eq!(last(), event("member_joined", Some("viewer")));

@@ -80,7 +80,7 @@ fn a_busy_member_delays_no_events() {
 fn members_share_events_but_neither_cursors_nor_rules() {
     let world = World::new();
     let secret = world.device("ed");
-    let device = world.team.token_caller(secret.trim_start_matches("Bearer "));
+    let device = world.team.callers().token_caller(secret.trim_start_matches("Bearer "));
     let device = device.expect("the record is readable").expect("the token is known");
     let token = device.token().expect("the caller is a device").clone();
     let update = WireRulesUpdate { text: "exclude Photos\n".to_owned(), version: 0 };

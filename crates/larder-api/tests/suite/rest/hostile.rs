@@ -50,7 +50,8 @@ fn changed_requests_cause_no_internal_error() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let device = world.device("ed");
-    let device = world.team.token_caller(device.trim_start_matches("Bearer ")).expect("the index answers");
+    let device =
+        world.team.callers().token_caller(device.trim_start_matches("Bearer ")).expect("the index answers");
     let device = device.expect("the token is known");
     let new = json!({ "file_name": "a.bin", "total_size": 10, "chunk_size": 5 });
     let upload = ok(&world, &ann, "POST /api/sync/upload/start", new);

@@ -51,7 +51,12 @@ fn strangers_see_what_an_invitation_is_for_and_sign_up() {
     let joined = sign_up(KEY, &account);
     assert_eq!((joined.status, &joined.json()["role"]), (201, &json!("viewer")), "{}", joined.text());
     sign_up(("X-Other", "1"), &account).is_problem(404, "not-found");
-    let fay = world.team.verify("fay", "long enough").expect("the index answers").expect("she can log in");
+    let fay = world
+        .team
+        .accounts()
+        .verify("fay", "long enough")
+        .expect("the index answers")
+        .expect("she can log in");
     let own = ok(&world, &fay, "GET /api/projects", Value::Null);
     let names: Vec<&Value> =
         own["items"].as_array().expect("there is a list").iter().map(|project| &project["name"]).collect();

@@ -19,9 +19,9 @@ fn refused(world: &World, by: &Caller, line: &str) -> Answer {
 /// Returns a caller with a device of this name.
 fn device(world: &World, user: &str, name: &str) -> Caller {
     let by = Caller::operator(user);
-    let made = retry(|| world.team.make_token(&by, NewToken::device(name))?.commit());
+    let made = retry(|| world.team.tokens().make(&by, NewToken::device(name))?.commit());
     let (_, token) = made.expect("the device is added");
-    world.team.token_caller(&token).expect("the record is readable").expect("the token is valid")
+    world.team.callers().token_caller(&token).expect("the record is readable").expect("the token is valid")
 }
 
 /// Makes changes, each a second later than the one before.

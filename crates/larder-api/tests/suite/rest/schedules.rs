@@ -12,7 +12,7 @@ const LIST: &str = "GET /api/schedules";
 /// Makes a device of `user`, and returns it as a caller.
 fn device(world: &World, user: &str) -> Caller {
     let secret = world.device(user);
-    let device = world.team.token_caller(secret.trim_start_matches("Bearer "));
+    let device = world.team.callers().token_caller(secret.trim_start_matches("Bearer "));
     device.expect("the record is readable").expect("the token is known")
 }
 

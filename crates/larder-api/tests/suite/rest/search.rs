@@ -71,7 +71,7 @@ fn a_search_shows_a_device_what_its_rules_show() {
     let world = World::new();
     make_files(&world);
     let secret = world.device("ed");
-    let device = world.team.token_caller(secret.trim_start_matches("Bearer "));
+    let device = world.team.callers().token_caller(secret.trim_start_matches("Bearer "));
     let device = device.expect("the record is readable").expect("the token is known");
     assert_eq!(found(&world, &device, "q=ete"), FOUND);
     let token = device.token().expect("the caller is a device").clone();

@@ -23,8 +23,12 @@ fn log_in(world: &World, user: &str) -> (Value, Caller) {
     let secret = cookie.expect("there is a new one");
     let answer = world.answer(response);
     assert!(!answer.text().contains(&secret), "only the cookie has the secret");
-    let in_session =
-        world.team.session_caller(&secret).expect("the record is readable").expect("the session lasts");
+    let in_session = world
+        .team
+        .logins()
+        .session_caller(&secret)
+        .expect("the record is readable")
+        .expect("the session lasts");
     (answer.json(), in_session)
 }
 
@@ -55,7 +59,7 @@ fn a_session_lists_and_ends_the_sessions_of_its_user() {
     again.is_problem(404, "not-found");
     assert_eq!(currents(&ann), [json!(true)]);
     ok(&world, &ann, "POST /api/auth/logout", Value::Null);
-    assert!(!world.team.is_current(&ann));
+    assert!(!world.team.callers().is_current(&ann));
     assert_eq!(currents(&caller(&world, "vic")), [json!(false)]);
 }
 
@@ -123,7 +127,7 @@ fn users_list_their_linked_log_ins_and_unlink_with_the_password() {
         label: "Ann".to_owned(),
         client: None,
     };
-    world.team.link_identity(&ann, &identity).expect("it is linked");
+    world.team.logins().link_identity(&ann, &identity).expect("it is linked");
     let list = |by: &Caller| ok(&world, by, "GET /api/auth/identities", Value::Null)["items"].clone();
     let linked = list(&in_session);
     assert_eq!((&linked[0]["label"], &linked[0]["issuer"]), (&json!("Ann"), &json!("https://id.example")));
@@ -139,7 +143,7 @@ fn users_list_their_linked_log_ins_and_unlink_with_the_password() {
 
 /// Returns the body that adds a passkey. Source: W3C Web Authentication Level 3, § 6.5.
 pub(super) fn new_passkey(world: &World) -> Value {
-    let challenge = world.team.passkey_challenge().expect("the key is readable");
+    let challenge = world.team.logins().passkey_challenge().expect("the key is readable");
     let client =
         json!({ "type": "webauthn.create", "challenge": challenge, "origin": "https://drive.example" });
     let key = b"\xa4\x01\x01\x03\x27\x20\x06\x21\x58\x20";

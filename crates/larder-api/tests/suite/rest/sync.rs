@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 fn folders_of_selective_sync_are_rules_of_the_device() {
     let world = World::new();
     let secret = world.device("ed");
-    let device = world.team.token_caller(secret.trim_start_matches("Bearer "));
+    let device = world.team.callers().token_caller(secret.trim_start_matches("Bearer "));
     let device = device.expect("the record is readable").expect("the token is known");
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let token = device.token().expect("the caller is a device").clone();

@@ -74,15 +74,16 @@ fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 9] {
         label: "Ann".to_owned(),
         client: None,
     };
-    world.team.link_identity(ann, &identity).expect("it is linked");
+    world.team.logins().link_identity(ann, &identity).expect("it is linked");
     post("tokens", json!({ "name": "x", "scopes": "read", "expires": "2026-06-01T02:00:00+02:00" }));
     let device = post("v1/devices", json!({ "name": "laptop" }));
     let laptop = world
         .team
+        .callers()
         .token_caller(&text(&device, "token"))
         .expect("the record is readable")
         .expect("the token is known");
-    world.team.note_use(&laptop);
+    world.team.callers().note_use(&laptop);
     let device = text(&device, "id");
     let schedule = json!({ "device_id": device, "schedule_type": "daily", "time_of_day": "02:00" });
     post("sync/schedule/create", schedule);

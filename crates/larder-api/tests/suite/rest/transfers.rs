@@ -161,7 +161,8 @@ fn a_device_receives_only_the_chunks_that_it_names() {
     let chunks = world.send("POST", url, &headers, &joined(&world.ids(&node)));
     assert_eq!(frames(&chunks.body), [Some(b"hello".to_vec())]);
 
-    let device = world.team.token_caller(secret.trim_start_matches("Bearer ")).expect("the index answers");
+    let device =
+        world.team.callers().token_caller(secret.trim_start_matches("Bearer ")).expect("the index answers");
     let id = device.as_ref().and_then(Caller::token).expect("the caller is a device").id.clone();
     let listed = ok(&world, &ann, "GET /api/projects/home/transfers?status=pending", Value::Null);
     assert_eq!((&listed["items"][0]["device_id"], &listed["items"][0]["user"]), (&json!(id), &json!("vic")));

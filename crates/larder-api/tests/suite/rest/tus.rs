@@ -164,10 +164,10 @@ fn parts_of_a_file_are_joined() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let new = NewProject { name: name("photos"), quota_bytes: None, history_days: None };
-    let added = world.team.add_project(&ann, new).and_then(|added| added.commit());
+    let added = world.team.projects().add(&ann, new).and_then(|added| added.commit());
     let project = added.expect("the project is added").id;
     let member = NewMember { user: "ed".to_owned(), role: Role::Editor };
-    let added = world.team.add_member(&ann, &project, member).and_then(|added| added.commit());
+    let added = world.team.members().add(&ann, &project, member).and_then(|added| added.commit());
     added.expect("the member is added");
     let ed = caller(&world, "ed");
     let file = random(100_000);
@@ -195,7 +195,8 @@ fn parts_of_a_file_are_joined() {
     assert_eq!(answer.header("upload-concat"), Some(joined.as_str()));
     assert_eq!(answer.header("upload-length"), Some("100000"));
     append(&world, &ed, address, 0, b"x").is_problem(403, "denied");
-    let entered = world.team.enter(&ed, &project, larder_team::ProjectAction::Read).expect("a member may");
+    let entered =
+        world.team.access().enter(&ed, &project, larder_team::ProjectAction::Read).expect("a member may");
     let node = entered.drive.lookup(NodeId::ROOT, &name("a.bin")).expect("the file exists");
     assert_eq!(node.size_bytes(), 100_000);
 }
@@ -261,10 +262,11 @@ fn numbered_pieces_have_no_address_in_tus() {
     let world = World::new();
     let ann = caller(&world, "ann");
     // No header can contain this name.
-    let upload = world.team.start_numbered(&ann, Some("home"), "a\nb", 5).expect("the upload starts");
+    let upload =
+        world.team.uploads().start_numbered(&ann, Some("home"), "a\nb", 5).expect("the upload starts");
     let address = format!("/api/tus/{}", upload.id());
     assert_eq!(offset(&world, &ann, &address), (404, None));
     append(&world, &ann, &address, 0, b"whole").is_problem(404, "not-found");
     assert_eq!(tus(&world, &ann, &format!("DELETE {address}"), &[], b"").status, 404);
-    assert_eq!(world.team.upload(&ann, &upload.id()).expect("it is still open").received_bytes, 0);
+    assert_eq!(world.team.uploads().status(&ann, &upload.id()).expect("it is still open").received_bytes, 0);
 }

@@ -296,9 +296,10 @@ fn uploads_belong_to_those_who_may_write() {
     // A token for one project uploads there, and an empty file needs no chunk.
     let only = Some(ProjectNumber::HOME);
     let new = NewToken { kind: TokenKind::App, only, ..NewToken::device("camera") };
-    let made = world.team.make_token(&ann, new).and_then(|made| made.commit());
+    let made = world.team.tokens().make(&ann, new).and_then(|made| made.commit());
     let (_, secret) = made.expect("the token is made");
-    let camera = world.team.token_caller(&secret).expect("the index answers").expect("the token is known");
+    let camera =
+        world.team.callers().token_caller(&secret).expect("the index answers").expect("the token is known");
     world.folder(NodeId::ROOT, "x");
     start(&world, &camera, b"", &json!({ "file_path": "/x/", "modified_at": "2026-01-01T00:00:00Z" }));
     let folder = world.drive.lookup(NodeId::ROOT, &name("x")).expect("the folder exists");

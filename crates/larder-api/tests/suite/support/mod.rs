@@ -182,9 +182,9 @@ impl World {
                 let plain = STANDARD.decode(credentials).map_err(|_| AuthError::Unknown)?;
                 let plain = String::from_utf8(plain).map_err(|_| AuthError::Unknown)?;
                 let (user, password) = plain.split_once(':').ok_or(AuthError::Unknown)?;
-                self.team.verify(user, password)
+                self.team.accounts().verify(user, password)
             }
-            _ => self.team.token_caller(credentials),
+            _ => self.team.callers().token_caller(credentials),
         };
         // A test may let any read of the catalog fail.
         caller.map_err(|_| AuthError::Busy(1))?.ok_or(AuthError::Unknown)
@@ -193,7 +193,7 @@ impl World {
     /// Creates a device for `user` and returns its Authorization header.
     pub fn device(&self, user: &str) -> String {
         let by = Caller::operator(user);
-        let made = retry(|| self.team.make_token(&by, NewToken::device("test"))?.commit());
+        let made = retry(|| self.team.tokens().make(&by, NewToken::device("test"))?.commit());
         let (_, token) = made.expect("the device is added");
         format!("Bearer {token}")
     }

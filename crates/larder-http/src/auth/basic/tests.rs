@@ -53,7 +53,7 @@ impl Login {
             email: None,
             quota_bytes: None,
         };
-        let added = self.auth.team().add_user(&Caller::operator(""), new);
+        let added = self.auth.team().accounts().add(&Caller::operator(""), new);
         added.and_then(|added| added.commit()).expect("the user is added");
     }
 
@@ -87,7 +87,10 @@ fn only_a_change_of_the_own_account_ends_a_login() {
     login.add("ann", Role::Viewer);
     assert!(!login.is_remembered(), "this is another user");
     let ann = login.identify().expect("the password is right");
-    assert_eq!(team.role_in(ProjectNumber::HOME, &ann.user).expect("the index answers"), Some(Role::Viewer));
+    assert_eq!(
+        team.access().role_in(ProjectNumber::HOME, &ann.user).expect("the index answers"),
+        Some(Role::Viewer)
+    );
 }
 
 #[test]
@@ -142,9 +145,9 @@ fn a_device_with_an_old_password_uses_up_no_attempts() {
     }
     // After this change, the passwords of all users are checked again.
     let team = login.auth.team();
-    let ann = team.user("ann").expect("she exists");
+    let ann = team.records().user("ann").expect("she exists");
     let change = UserChange { password: Some("an old one".to_owned()), ..UserChange::default() };
-    team.change_user(&Caller::operator(""), &ann, change).expect("the password is changed");
+    team.accounts().change(&Caller::operator(""), &ann, change).expect("the password is changed");
     login.identify().expect("the old password is the right one again");
     login.headers.insert(header::AUTHORIZATION, right);
     assert_eq!(login.identify(), Err(Refusal::Unknown));
@@ -155,15 +158,16 @@ fn a_password_that_came_with_a_code_is_not_remembered() {
     let login = Login::new();
     let team = login.auth.team();
     let ann = login.identify().expect("the password is right");
-    let new = team.begin_second_factor(&ann).expect("the secret is made");
+    let new = team.logins().begin_second_factor(&ann).expect("the secret is made");
     let secret = Secret::try_from_base32(&new.secret).expect("the secret is valid");
     let app = Builder::new().with_secret(secret).build().expect("the secret is usable");
     // The clock stands at 0, which counts as the time of the last code.
-    let confirmed = team.confirm_second_factor(&ann, &app.generate(30).to_string());
+    let confirmed = team.logins().confirm_second_factor(&ann, &app.generate(30).to_string());
     let codes = confirmed.and_then(|confirmed| confirmed.commit()).expect("the code is right");
-    let with_code = team.with_code(&ann, &codes[0]).expect("the index answers").expect("the code is right");
+    let with_code =
+        team.logins().with_code(&ann, &codes[0]).expect("the index answers").expect("the code is right");
     assert!(!login.auth.needs_no_code(&with_code));
-    team.end_second_factor(&with_code).expect("she has sent both");
+    team.logins().end_second_factor(&with_code).expect("she has sent both");
     assert!(!login.auth.needs_no_code(&with_code), "it would count beside the next second factor");
     assert!(login.auth.needs_no_code(&ann));
 }

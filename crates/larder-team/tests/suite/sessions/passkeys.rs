@@ -54,7 +54,7 @@ impl Authenticator {
     }
 
     fn make(self, team: &Team) -> NewPasskey {
-        let challenge = team.passkey_challenge().expect("the key is readable");
+        let challenge = team.logins().passkey_challenge().expect("the key is readable");
         NewPasskey {
             name: "Laptop".to_owned(),
             credential: text([self.id; 16]),
@@ -64,7 +64,7 @@ impl Authenticator {
     }
 
     fn add(self, team: &Team, by: &Caller) -> Result<Passkey> {
-        team.add_passkey(by, &self.make(team))?.commit()
+        team.logins().add_passkey(by, &self.make(team))?.commit()
     }
 
     fn sign_for(self, challenge: &str) -> String {
@@ -76,7 +76,7 @@ impl Authenticator {
 
     fn sign(self, team: &Team, store: &Store) -> String {
         store.clock.advance(SECOND);
-        self.sign_for(&team.passkey_challenge().expect("the key is readable"))
+        self.sign_for(&team.logins().passkey_challenge().expect("the key is readable"))
     }
 }
 
@@ -86,8 +86,8 @@ fn count(store: &Store, table: RecordTable) -> usize {
 }
 
 fn change(team: &Team, user: &str, change: UserChange) {
-    let seen = team.user(user).expect("the user exists");
-    team.change_user(&operator(), &seen, change).expect("the user is changed");
+    let seen = team.records().user(user).expect("the user exists");
+    team.accounts().change(&operator(), &seen, change).expect("the user is changed");
 }
 
 #[test]
@@ -107,18 +107,22 @@ fn only_a_new_signature_for_this_site_logs_in() {
     let events = count(&store, RecordTable::Audit);
     let wrong = wrong.map(|one| one.sign(&team, &store)).into_iter();
     for signature in wrong.chain([late, OWN.sign_for(&text([7; 64]))]) {
-        assert_eq!(refusal(team.begin_session_by_passkey(&signature, None)), ErrorKind::Denied);
+        assert_eq!(refusal(team.logins().begin_session_by_passkey(&signature, None)), ErrorKind::Denied);
     }
     assert_eq!(count(&store, RecordTable::Audit), events, "strangers leave nothing");
 
     let signature = OWN.sign(&team, &store);
-    let (session, _) = team.begin_session_by_passkey(&signature, None).expect("the signature is right");
+    let (session, _) =
+        team.logins().begin_session_by_passkey(&signature, None).expect("the signature is right");
     assert_eq!(session.user, "ann");
     let team = store.open().expect("the team opens again");
-    assert_eq!(refusal(team.begin_session_by_passkey(&signature, None)), ErrorKind::Denied);
-    team.begin_session_by_passkey(&OWN.sign(&team, &store), None).expect("the challenge is new");
+    assert_eq!(refusal(team.logins().begin_session_by_passkey(&signature, None)), ErrorKind::Denied);
+    team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None).expect("the challenge is new");
     change(&team, "ann", UserChange { is_disabled: Some(true), ..UserChange::default() });
-    assert_eq!(refusal(team.begin_session_by_passkey(&OWN.sign(&team, &store), None)), ErrorKind::Denied);
+    assert_eq!(
+        refusal(team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None)),
+        ErrorKind::Denied
+    );
 }
 
 #[test]
@@ -128,14 +132,16 @@ fn a_passkey_has_one_user_and_ends_with_its_sessions() {
     assert_eq!(refusal(Authenticator { flags: PRESENT, ..OWN }.add(&team, &ann)), ErrorKind::Invalid);
     let passkey = OWN.add(&team, &ann).expect("the passkey is added");
     assert_eq!(refusal(Authenticator { key: OTHER.key, ..OWN }.add(&team, &ben)), ErrorKind::Exists);
-    assert_eq!(refusal(team.rename_passkey(&ben, &passkey.id, "mine")), ErrorKind::NotFound);
-    assert_eq!(refusal(team.remove_passkey(&ben, &passkey.id)), ErrorKind::NotFound);
+    assert_eq!(refusal(team.logins().rename_passkey(&ben, &passkey.id, "mine")), ErrorKind::NotFound);
+    assert_eq!(refusal(team.logins().remove_passkey(&ben, &passkey.id)), ErrorKind::NotFound);
 
-    let (_, cookie) = team.begin_session_by_passkey(&OWN.sign(&team, &store), None).expect("it is right");
-    let (_, link) = team.make_log_in_link(&caller(&team, &cookie).expect("it lasts")).expect("she is there");
-    let (_, by_link) = team.begin_session_by_link("ann", &link, None).expect("the link works");
+    let (_, cookie) =
+        team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None).expect("it is right");
+    let (_, link) =
+        team.logins().make_log_in_link(&caller(&team, &cookie).expect("it lasts")).expect("she is there");
+    let (_, by_link) = team.logins().begin_session_by_link("ann", &link, None).expect("the link works");
     let (_, by_password) = begin(&team, "ann");
-    team.remove_passkey(&ann, &passkey.id).expect("the passkey is removed");
+    team.logins().remove_passkey(&ann, &passkey.id).expect("the passkey is removed");
     let last = [cookie, by_link, by_password].map(|cookie| caller(&team, &cookie).is_some());
     assert_eq!(last, [false, false, true]);
 
@@ -149,23 +155,28 @@ fn a_passkey_has_one_user_and_ends_with_its_sessions() {
 fn a_password_can_need_a_passkey_until_an_admin_helps() {
     let (team, store) = team();
     let [ann, ben] = users(&team, ["ann", "ben"]);
-    assert_eq!(refusal(team.set_passkey_need(&ann, true)), ErrorKind::Denied);
+    assert_eq!(refusal(team.logins().set_passkey_need(&ann, true)), ErrorKind::Denied);
     let passkey = OWN.add(&team, &ann).expect("the passkey is added");
     OTHER.add(&team, &ben).expect("the passkey is added");
-    team.set_passkey_need(&ann, true).expect("there is a passkey");
+    team.logins().set_passkey_need(&ann, true).expect("there is a passkey");
 
     let half = log_in(&team, "ann").expect("the password is right");
-    assert!(team.needs_code(&half).expect("the record is readable") && !team.is_current(&half));
-    let with = |code: &str| team.with_code(&half, code).expect("the records are readable");
+    assert!(
+        team.logins().needs_code(&half).expect("the record is readable") && !team.callers().is_current(&half)
+    );
+    let with = |code: &str| team.logins().with_code(&half, code).expect("the records are readable");
     assert!(with(&OTHER.sign(&team, &store)).is_none(), "it is of another user");
     let signature = OWN.sign(&team, &store);
     let whole = with(&signature).expect("the signature is right");
-    assert!(team.is_current(&whole) && with(&signature).is_none());
-    assert_eq!(refusal(team.remove_passkey(&whole, &passkey.id)), ErrorKind::Denied);
+    assert!(team.callers().is_current(&whole) && with(&signature).is_none());
+    assert_eq!(refusal(team.logins().remove_passkey(&whole, &passkey.id)), ErrorKind::Denied);
 
     change(&team, "ann", UserChange { ends_passkeys: true, ..UserChange::default() });
-    assert!(team.is_current(&half));
-    assert_eq!(refusal(team.begin_session_by_passkey(&OWN.sign(&team, &store), None)), ErrorKind::Denied);
+    assert!(team.callers().is_current(&half));
+    assert_eq!(
+        refusal(team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None)),
+        ErrorKind::Denied
+    );
 }
 
 #[test]
@@ -174,12 +185,12 @@ fn no_passkey_and_no_signature_panics() {
     let [ann] = users(&team, ["ann"]);
     let new = OWN.make(&team);
     fuzz(&[OWN.attestation()], |bytes| {
-        drop(team.add_passkey(&ann, &NewPasskey { attestation: text(bytes), ..new.clone() }));
+        drop(team.logins().add_passkey(&ann, &NewPasskey { attestation: text(bytes), ..new.clone() }));
     });
     OWN.add(&team, &ann).expect("the passkey is added");
     let right = OWN.sign(&team, &store);
     fuzz(&[&right], |bytes| {
         let signature = String::from_utf8_lossy(bytes);
-        assert!(signature == right || team.begin_session_by_passkey(&signature, None).is_err());
+        assert!(signature == right || team.logins().begin_session_by_passkey(&signature, None).is_err());
     });
 }

@@ -90,13 +90,13 @@ pub fn user(name: &str, server_role: ServerRole, home: Option<Role>) -> NewUser 
 /// Adds a user who is a member of `home`; an owner is an admin, too.
 pub fn add(team: &Team, name: &str, role: Role) {
     let server_role = if role == Role::Owner { ServerRole::Admin } else { ServerRole::User };
-    let added = team.add_user(&operator(), user(name, server_role, Some(role)));
+    let added = team.accounts().add(&operator(), user(name, server_role, Some(role)));
     added.and_then(|added| added.commit()).expect("the user is added");
 }
 
 /// Logs in with the password.
 pub fn log_in(team: &Team, name: &str) -> Option<Caller> {
-    team.verify(name, PASSWORD).expect("the account is readable")
+    team.accounts().verify(name, PASSWORD).expect("the account is readable")
 }
 
 /// Returns the same caller in a request of a client at 10.0.0.1 that calls itself `name`.
@@ -108,7 +108,7 @@ pub fn sent_by(caller: Caller, name: &str) -> Caller {
 /// Adds users who are members of no project, and logs them in.
 pub fn users<const N: usize>(team: &Team, names: [&str; N]) -> [Caller; N] {
     names.map(|name| {
-        let added = team.add_user(&operator(), user(name, ServerRole::User, None));
+        let added = team.accounts().add(&operator(), user(name, ServerRole::User, None));
         added.and_then(|added| added.commit()).expect("the user is added");
         log_in(team, name).expect("the password is right")
     })
@@ -121,17 +121,17 @@ pub fn new_project(name: &str) -> NewProject {
 
 /// Adds a project that belongs to `by`.
 pub fn add_project(team: &Team, by: &Caller, name: &str) -> Project {
-    let added = retry(|| team.add_project(by, new_project(name))?.commit());
+    let added = retry(|| team.projects().add(by, new_project(name))?.commit());
     added.expect("the project is added")
 }
 
 /// Gives a user a role in a project. An admin adds those who are not members yet: others have to ask.
 pub fn set_role(team: &Team, by: &Caller, project: &str, user: &str, role: Role) -> Result<Member> {
     let new = NewMember { user: user.to_owned(), role };
-    let members = team.members(by, project, None, 1000)?.items;
+    let members = team.members().list(by, project, None, 1000)?.items;
     let is_member = members.iter().any(|member| member.user == user);
     let by = if is_member { by.clone() } else { Caller::operator(&by.user) };
-    retry(|| team.set_member(&by, project, new.clone())?.commit())
+    retry(|| team.members().set(&by, project, new.clone())?.commit())
 }
 
 /// Stores a file of `len` bytes.

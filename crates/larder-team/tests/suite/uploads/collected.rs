@@ -44,7 +44,7 @@ fn garbage_collection_keeps_received_pieces() {
     collect();
     send_piece(&team, &ann, &id, 1, &file).expect("the piece is stored");
     collect();
-    team.finish_upload(&ann, &id).expect("the chunks are there");
+    team.uploads().finish(&ann, &id).expect("the chunks are there");
     collect();
     assert!(read(&team, &ann, "a.bin") == (file, 1));
 
@@ -53,7 +53,7 @@ fn garbage_collection_keeps_received_pieces() {
     send_piece(&team, &ann, &id, 0, b"hello").expect("the piece is stored");
     collect();
     assert!(is_stored(garbage));
-    team.cancel_upload(&ann, &id).expect("it is hers");
+    team.uploads().cancel(&ann, &id).expect("it is hers");
     collect();
     assert!(!is_stored(garbage));
 }

@@ -37,14 +37,14 @@ fn open_uploads_count_against_the_limits() {
     let open: Vec<String> = begun.collect();
     assert_eq!(refusal(begin("more", 60)), ErrorKind::RateLimited);
     for id in &open[1..] {
-        team.cancel_upload(&ann, id).expect("it is hers");
-        assert_eq!(refusal(team.cancel_upload(&ann, id)), ErrorKind::NotFound);
+        team.uploads().cancel(&ann, id).expect("it is hers");
+        assert_eq!(refusal(team.uploads().cancel(&ann, id)), ErrorKind::NotFound);
     }
     limit_project(&team, &project, Some(100));
     assert_eq!(refusal(begin("more", 41)), ErrorKind::QuotaExceeded);
     begin("more", 40).expect("it fits beside the open one");
     send_piece(&team, &ann, &open[0], 0, &[b'y'; 60]).expect("the piece is stored");
-    team.finish_upload(&ann, &open[0]).expect("it fits");
+    team.uploads().finish(&ann, &open[0]).expect("it fits");
     assert_eq!(refusal(begin("less", 1)), ErrorKind::QuotaExceeded);
     begin("0", 60).expect("it replaces as much");
 }
@@ -70,12 +70,12 @@ fn abandoned_uploads_leave_room_for_others() {
     for _ in 0..9 {
         fill(places);
     }
-    let is_there = |id: &String| team.upload(&ann, id).is_ok();
+    let is_there = |id: &String| team.uploads().status(&ann, id).is_ok();
     assert!(is_there(&first[0]) && second.iter().all(is_there), "they were used later");
     assert!(!first[1..].iter().any(is_there), "they made room");
     assert_eq!(team.records().guard("uploads/ann").expect("the index answers").record.count, 10 * places);
     send_piece(&team, &ann, &first[0], 1, &file).expect("only this piece is missing");
-    let finished = team.finish_upload(&ann, &first[0]).expect("the file is published");
+    let finished = team.uploads().finish(&ann, &first[0]).expect("the file is published");
     assert!(finished.published().is_some());
 }
 
@@ -93,7 +93,7 @@ fn a_joined_file_makes_room_without_its_parts() {
     };
     let parts = fill();
     let others: Vec<String> = (1..10).flat_map(|_| fill()).collect();
-    let joined = retry(|| team.concatenate(&ann, upload_of("a.bin", b""), &parts)?.commit());
+    let joined = retry(|| team.uploads().concatenate(&ann, upload_of("a.bin", b""), &parts)?.commit());
     let joined = joined.expect("all parts are there").id();
     let other = team.clone();
     let same = ann.clone();
@@ -103,9 +103,9 @@ fn a_joined_file_makes_room_without_its_parts() {
         clock.advance(6 * 60 * SECOND);
         start(&other, &same, &part).expect("there is room for another one");
     }));
-    let finished = team.finish_upload(&ann, &joined).expect("the parts are still there");
+    let finished = team.uploads().finish(&ann, &joined).expect("the parts are still there");
     assert!(finished.published().is_some());
-    let left = others.iter().filter(|id| team.upload(&ann, id).is_ok()).count();
+    let left = others.iter().filter(|id| team.uploads().status(&ann, id).is_ok()).count();
     assert_eq!(left, others.len() - 2, "two of them made room");
 }
 
@@ -124,7 +124,7 @@ fn abandoned_uploads_leave_their_quota_to_new_ones() {
     let recent = begin(&ben, 40).expect("it fits");
     let are_left = || {
         let all = [(&ann, &small), (&ann, &old), (&ben, &recent)];
-        all.map(|(by, id)| team.upload(by, id).is_ok())
+        all.map(|(by, id)| team.uploads().status(by, id).is_ok())
     };
     assert_eq!(refusal(begin(&ben, 30)), ErrorKind::QuotaExceeded, "all are active");
     store.clock.advance(6 * 60 * SECOND);
@@ -172,7 +172,7 @@ fn no_part_makes_room_for_its_own_file() {
     store.clock.advance(6 * 60 * SECOND);
     assert_eq!(refusal(start(&team, &ann, &part)), ErrorKind::QuotaExceeded, "both may be joined");
 
-    let joined = retry(|| team.concatenate(&ann, upload("a.bin", 0), &parts)?.commit());
+    let joined = retry(|| team.uploads().concatenate(&ann, upload("a.bin", 0), &parts)?.commit());
     let joined = joined.expect("the part is complete").id();
     let (sender, answer) = mpsc::channel();
     let other = team.clone();
@@ -184,7 +184,7 @@ fn no_part_makes_room_for_its_own_file() {
         clock.advance(6 * 60 * SECOND);
         sender.send(refusal(start(&other, &same, &new))).expect("the test waits");
     }));
-    let finished = team.finish_upload(&ann, &joined).expect("the part is still there");
+    let finished = team.uploads().finish(&ann, &joined).expect("the part is still there");
     assert!(finished.published().is_some());
     assert_eq!(answer.try_recv(), Ok(ErrorKind::QuotaExceeded));
 }
@@ -198,7 +198,7 @@ fn a_piece_that_still_arrives_keeps_its_upload_active() {
     let places = UploadSettings::default().per_user;
     let slow = (0..places).map(|number| {
         let id = begin(&number.to_string()).expect("a place is free");
-        team.begin_piece(&ann, &id, 0).expect("the piece begins")
+        team.uploads().begin_piece(&ann, &id, 0).expect("the piece begins")
     });
     let mut slow: Vec<_> = slow.collect();
     store.clock.advance(6 * 60 * SECOND);
@@ -224,7 +224,7 @@ fn files_that_cannot_be_published_have_a_limit() {
     let refused = join(places);
     assert_eq!(refused.kind(), ErrorKind::RateLimited);
     let named = refused.what().split([' ', ':']).find(|word| word.len() == 32);
-    team.cancel_upload(&ann, named.expect("the id of an upload")).expect("it is hers");
+    team.uploads().cancel(&ann, named.expect("the id of an upload")).expect("it is hers");
 }
 
 #[test]
@@ -241,19 +241,19 @@ fn an_upload_stays_for_a_week_after_its_last_piece() {
     sweep_after(4);
     send_piece(&team, &ann, &id, 0, &file).expect("the piece is stored");
     sweep_after(6);
-    assert_eq!(team.upload(&ann, &id).expect("it is there").received_bytes, PIECE as u64);
+    assert_eq!(team.uploads().status(&ann, &id).expect("it is there").received_bytes, PIECE as u64);
     store.clock.advance(2 * DAY);
-    assert!(team.open_uploads(&ann, None, 9).expect("the uploads are readable").items.is_empty());
-    team.extend_upload(&ann, &id, None).expect("it has ended, but was not swept");
+    assert!(team.uploads().list_open(&ann, None, 9).expect("the uploads are readable").items.is_empty());
+    team.uploads().extend(&ann, &id, None).expect("it has ended, but was not swept");
     sweep_after(6);
-    assert_eq!(team.upload(&ann, &id).expect("it is there").received_bytes, PIECE as u64);
+    assert_eq!(team.uploads().status(&ann, &id).expect("it is there").received_bytes, PIECE as u64);
     sweep_after(2);
-    assert_eq!(refusal(team.upload(&ann, &id)), ErrorKind::NotFound);
+    assert_eq!(refusal(team.uploads().status(&ann, &id)), ErrorKind::NotFound);
     assert_eq!(records(&store, project), 0);
 
     let id = start(&team, &ann, &upload_of("a.bin", b"hello")).expect("she may").id();
     send_piece(&team, &ann, &id, 0, b"hello").expect("the piece is stored");
-    team.finish_upload(&ann, &id).expect("the file is published");
+    team.uploads().finish(&ann, &id).expect("the file is published");
     assert_eq!(records(&store, project), 1, "only the answer to a repeated request");
     sweep_after(2);
     assert_eq!(records(&store, project), 0);
@@ -269,14 +269,14 @@ fn uploads_end_with_the_access_of_their_user() {
     let join = || set_role(&team, &ann, "work", "ben", Role::Editor).expect("an owner may");
     let begin = |by: &Caller| {
         let id = start(&team, by, &new).expect("an editor may").id();
-        let mut piece = team.begin_piece(by, &id, 0).expect("the piece begins");
+        let mut piece = team.uploads().begin_piece(by, &id, 0).expect("the piece begins");
         piece.write(b"hello").expect("it is the only one");
         (id, piece)
     };
     join();
     let (id, piece) = begin(&ben);
-    assert_eq!(refusal(team.upload(&ann, &id)), ErrorKind::NotFound, "it is not hers");
-    team.remove_member(&ann, "work", "ben").expect("an owner may");
+    assert_eq!(refusal(team.uploads().status(&ann, &id)), ErrorKind::NotFound, "it is not hers");
+    team.members().remove(&ann, "work", "ben").expect("an owner may");
     assert_eq!(refusal(piece.keep()), ErrorKind::NotFound);
     assert_eq!(records(&store, project), 0);
 
@@ -284,16 +284,17 @@ fn uploads_end_with_the_access_of_their_user() {
     let (id, piece) = begin(&ben);
     set_role(&team, &ann, "work", "ben", Role::Viewer).expect("an owner may");
     assert_eq!(refusal(piece.keep()), ErrorKind::Denied);
-    team.cancel_upload(&ben, &id).expect("it is his");
+    team.uploads().cancel(&ben, &id).expect("it is his");
 
-    let made = retry(|| team.make_token(&ann, NewToken::device("laptop"))?.commit());
+    let made = retry(|| team.tokens().make(&ann, NewToken::device("laptop"))?.commit());
     let (token, secret) = made.expect("the token is made");
-    let device = team.token_caller(&secret).expect("the record is readable").expect("the token is known");
+    let device =
+        team.callers().token_caller(&secret).expect("the record is readable").expect("the token is known");
     let (id, piece) = begin(&device);
-    team.remove_token(&ann, &token.id).expect("it is hers");
+    team.tokens().remove(&ann, &token.id).expect("it is hers");
     assert_eq!(refusal(piece.keep()), ErrorKind::Denied);
-    assert_eq!(refusal(team.finish_upload(&device, &id)), ErrorKind::Denied);
-    team.cancel_upload(&ann, &id).expect("it is hers");
+    assert_eq!(refusal(team.uploads().finish(&device, &id)), ErrorKind::Denied);
+    team.uploads().cancel(&ann, &id).expect("it is hers");
 
     join();
     drop(begin(&ben));

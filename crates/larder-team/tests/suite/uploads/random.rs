@@ -23,7 +23,7 @@ impl Client<'_> {
             let count = self.file.len().div_ceil(PIECE);
             return PIECE * self.random.below(count as u64) as usize;
         }
-        let status = team.upload(self.by, &self.upload.id()).expect("the upload is there");
+        let status = team.uploads().status(self.by, &self.upload.id()).expect("the upload is there");
         status.received_bytes as usize
     }
 
@@ -33,7 +33,8 @@ impl Client<'_> {
         let id = self.upload.id();
         let rest = &self.file[offset..];
         if self.random.once_in(4) {
-            let mut piece = team.begin_piece(self.by, &id, offset as u64).expect("a piece begins there");
+            let mut piece =
+                team.uploads().begin_piece(self.by, &id, offset as u64).expect("a piece begins there");
             piece.write(&rest[..rest.len().min(PIECE / 2)]).expect("no other request sends it");
             return;
         }
@@ -46,7 +47,9 @@ impl Client<'_> {
 
     /// Sends what is missing.
     fn send_rest(&self, team: &Team) {
-        while let Some(missing) = team.missing(&self.upload, 1).expect("the pieces are readable").pop() {
+        while let Some(missing) =
+            team.uploads().missing(&self.upload, 1).expect("the pieces are readable").pop()
+        {
             let start = missing.start as usize;
             let end = self.file.len().min(start + PIECE);
             let stored = send(team, self.by, &self.upload.id(), start, &self.file[start..end]);
@@ -76,12 +79,12 @@ fn random_requests_and_restarts_publish_what_was_sent() {
         for _ in 0..random.below(12) {
             match random.below(6) {
                 0 => team = store.open().expect("the team opens again"),
-                1 => drop(team.finish_upload(&ann, &id).expect("the upload is finished")),
+                1 => drop(team.uploads().finish(&ann, &id).expect("the upload is finished")),
                 _ => client.send_some(&team),
             }
         }
         client.send_rest(&team);
-        let finished = team.finish_upload(&ann, &id).expect("all bytes are there");
+        let finished = team.uploads().finish(&ann, &id).expect("all bytes are there");
         assert!(finished.published().is_some(), "round {round}");
         assert!(read(&team, &ann, &path) == (client.file, 1), "round {round}");
     }

@@ -105,7 +105,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
     let StreamedCall { call, headers, body, lane, append_locks, .. } = streamed;
     if !parts.is_empty() {
         let id = start(&lane, &call, new, parts).await?;
-        let joined = run(&lane, &call, move |team, by| team.finish_upload(by, &id));
+        let joined = run(&lane, &call, move |team, by| team.uploads().finish(by, &id));
         return Ok(located(&call, &joined.await?));
     }
     let body = if body.is_end_stream() {
@@ -117,7 +117,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
     let append_lock = append_locks.take(&id).await?;
     let own = id.clone();
     // An empty file is complete.
-    let begun = run(&lane, &call, move |team, by| team.finish_upload(by, &own)).await;
+    let begun = run(&lane, &call, move |team, by| team.uploads().finish(by, &own)).await;
     let stored = match (begun, body) {
         (Ok(status), Some(body)) if status.received_bytes == 0 && status.published().is_none() => {
             let id = id.clone();
@@ -132,7 +132,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
     if stored.is_err() && call.request.is_none() {
         // The client does not know the address, and so cannot resume the upload. If it cannot be cancelled,
         // it expires.
-        let _ = run(&lane, &call, move |team, by| team.cancel_upload(by, &id)).await;
+        let _ = run(&lane, &call, move |team, by| team.uploads().cancel(by, &id)).await;
     }
     Ok(located(&call, &stored?))
 }
@@ -148,10 +148,10 @@ async fn start(
     let call = call.clone();
     let started = lane.change(move || {
         let by = call.by()?;
-        call.team.check(by, &new.project, ProjectAction::Write)?;
+        call.team.access().check(by, &new.project, ProjectAction::Write)?;
         let prepare = || match &parts[..] {
-            [] => call.team.start_upload(by, new.clone()),
-            parts => call.team.concatenate(by, new.clone(), parts),
+            [] => call.team.uploads().start(by, new.clone()),
+            parts => call.team.uploads().concatenate(by, new.clone(), parts),
         };
         create::create(&call, prepare, |upload| Reply::json(StatusCode::CREATED, &upload.id()))
     });
@@ -168,7 +168,7 @@ async fn append_bytes(streamed: StreamedCall) -> Result<Response<Body>, Failure>
     let id: Arc<str> = call.param("id").into();
     let append_lock = lock_upload(&lane, &call, &append_locks).await?;
     let own = id.clone();
-    let status = run(&lane, &call, move |team, by| team.upload(by, &own)).await?;
+    let status = run(&lane, &call, move |team, by| team.uploads().status(by, &own)).await?;
     // A joined file accepts no bytes at all, which is another refusal.
     if status.received_bytes != offset && status.upload.parts.is_empty() {
         let what = format!("{UPLOAD_OFFSET}: expected {}", status.received_bytes);
@@ -187,7 +187,7 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
     let _lock = lock_upload(&lane, &call, &append_locks).await?;
     // If all bytes have arrived, the client considers the file as stored. So it has to be published first.
     let own = call.clone();
-    let status = run(&lane, &call, move |team, by| team.finish_upload(by, own.param("id"))).await?;
+    let status = run(&lane, &call, move |team, by| team.uploads().finish(by, own.param("id"))).await?;
     let mut response = with_offset(StatusCode::OK, &status);
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -210,7 +210,7 @@ async fn cancel_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
     let StreamedCall { call, lane, append_locks, .. } = streamed;
     let _lock = lock_upload(&lane, &call, &append_locks).await?;
     let own = call.clone();
-    run(&lane, &call, move |team, by| team.cancel_upload(by, own.param("id"))).await?;
+    run(&lane, &call, move |team, by| team.uploads().cancel(by, own.param("id"))).await?;
     Ok(answer::empty(StatusCode::NO_CONTENT))
 }
 
@@ -219,14 +219,15 @@ impl AppendRequest {
     ///
     /// # Errors
     /// 460 if the body has another hash than `checksum`, and 400 if the connection breaks; errors of
-    /// [`Intake::take`] and [`larder_team::Team::finish_upload`].
+    /// [`Intake::take`] and [`larder_team::Uploads::finish`].
     async fn store(mut self, mut offset: u64, checksum: Option<Checksum>) -> Result<UploadStatus, Failure> {
         // Only a whole body can be checked.
         let length_max = if checksum.is_some() { u64::MAX } else { PIECE_BYTES };
         let function = checksum.as_ref().map(|checksum| checksum.function);
         loop {
             let id = self.id.clone();
-            let piece = run(&self.lane, &self.call, move |team, by| team.begin_piece(by, &id, offset));
+            let piece =
+                run(&self.lane, &self.call, move |team, by| team.uploads().begin_piece(by, &id, offset));
             let piece = HashedPiece::new(piece.await?, function.as_slice());
             let mut intake = Intake::new(&self.lane, piece);
             let end = match self.fill(&mut intake, length_max).await? {
@@ -239,7 +240,7 @@ impl AppendRequest {
             let stored = run(&self.lane, &self.call, move |team, by| {
                 let Some(piece) = arrived.written()?.verified(hash.as_deref()) else { return Ok(None) };
                 piece.keep()?;
-                team.finish_upload(by, &id).map(Some)
+                team.uploads().finish(by, &id).map(Some)
             });
             let status = stored.await?.ok_or_else(mismatch)?;
             match end {
@@ -279,7 +280,7 @@ async fn lock_upload(
     append_locks: &Arc<AppendLocks>,
 ) -> Result<AppendLock, Failure> {
     let own = call.clone();
-    let status = run(lane, call, move |team, by| team.upload(by, own.param("id"))).await?;
+    let status = run(lane, call, move |team, by| team.uploads().status(by, own.param("id"))).await?;
     if status.upload.piece_bytes > 0 || status.upload.is_numbered {
         let what = "this upload has numbered chunks, which tus does not know";
         return Err(Failure::new(StatusCode::NOT_FOUND, ErrorKind::NotFound, what));
