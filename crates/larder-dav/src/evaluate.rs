@@ -128,7 +128,7 @@ struct ResourceState {
 impl ResourceState {
     fn of(service: &Service, resolved: &Resolved, tokens: &[&str]) -> Result<Self> {
         let drive = &service.drive;
-        let covering = |node, deep| drive.locks().which_cover(drive, tokens, node, deep);
+        let covering = |node, deep| drive.locks().which_cover(tokens, node, deep);
         let (tag, held) = match resolved {
             Resolved::Known(found) => (service.etag(&found.node), covering(found.node.id, false)?),
             Resolved::Free { parent, .. } => (None, covering(*parent, true)?),

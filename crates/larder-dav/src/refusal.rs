@@ -78,7 +78,7 @@ fn find_lock(call: &DavCall, places: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Fa
     for actor in [call.actor(), Actor { lock_tokens: Vec::new(), ..call.actor() }] {
         for ChangedNode { service, node, deep, href } in &changed {
             let drive = &service.drive;
-            if let Some(root) = drive.locks().blocking_root(drive, &actor, *node, *deep)? {
+            if let Some(root) = drive.locks().blocking_root(&actor, *node, *deep)? {
                 return match href {
                     Some(href) if root == *node => Ok(Some(href.clone())),
                     _ => Ok(Some(lock_xml::root_href(service, root)?)),

@@ -1,10 +1,9 @@
-//! The parts and the options of a drive, and the state of open files that the locks consult.
+//! The parts and the options of a drive.
 //!
 //! They check nothing: changes of files go through [`Drive::commit`](crate::Drive::commit), which applies
 //! locks, privileges and quotas.
 
-use crate::{Clock, FilesInUse, UnsavedFiles};
-use larder_core::Timestamp;
+use crate::Clock;
 use larder_store::{Catalog, ChunkStore};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use std::sync::Arc;
 const HISTORY_NS: i64 = 30 * 24 * 3600 * 1_000_000_000;
 
 /// The components of a drive.
+#[derive(Clone)]
 pub struct DriveParts {
     /// Stores file content.
     pub chunks: Arc<dyn ChunkStore>,
@@ -53,85 +53,6 @@ impl Default for DriveSettings {
             data: None,
             staging: None,
         }
-    }
-}
-
-/// The parts of a drive and the files that mounts use. [`crate::Drive`] derefs to it.
-pub struct Components {
-    parts: DriveParts,
-    busy: Arc<FilesInUse>,
-    unsaved: Arc<UnsavedFiles>,
-}
-
-impl Components {
-    pub(crate) fn new(parts: DriveParts) -> Self {
-        Self { parts, busy: Arc::default(), unsaved: Arc::default() }
-    }
-
-    /// Returns a copy that shares everything but the catalog, which `show` wraps.
-    pub(crate) fn over(&self, show: impl FnOnce(Arc<dyn Catalog>) -> Arc<dyn Catalog>) -> Self {
-        let DriveParts { chunks, catalog, clock, random } = &self.parts;
-        let parts = DriveParts {
-            chunks: chunks.clone(),
-            catalog: show(catalog.clone()),
-            clock: clock.clone(),
-            random: *random,
-        };
-        Self { parts, busy: self.busy.clone(), unsaved: self.unsaved.clone() }
-    }
-
-    /// Returns the parts, with a chunk store that `wrap` makes of the present one.
-    pub(crate) fn with_chunks(
-        &self,
-        wrap: impl FnOnce(Arc<dyn ChunkStore>) -> Arc<dyn ChunkStore>,
-    ) -> DriveParts {
-        let DriveParts { chunks, catalog, clock, random } = &self.parts;
-        let chunks = wrap(chunks.clone());
-        DriveParts { chunks, catalog: catalog.clone(), clock: clock.clone(), random: *random }
-    }
-
-    /// Returns the catalog. Commits must go through [`crate::Drive::commit`] instead.
-    pub fn catalog(&self) -> &dyn Catalog {
-        &*self.parts.catalog
-    }
-
-    /// Returns the catalog for versioned records only, which no door shows and no lock binds.
-    pub fn catalog_of_records(&self) -> Arc<dyn Catalog> {
-        self.parts.catalog.clone()
-    }
-
-    /// Returns the chunk store. Reads should go through [`crate::Drive::chunk`] instead.
-    pub fn chunks(&self) -> &dyn ChunkStore {
-        &*self.parts.chunks
-    }
-
-    /// Returns the clock.
-    pub fn clock(&self) -> &Clock {
-        &self.parts.clock
-    }
-
-    /// Returns the current time.
-    pub fn now(&self) -> Timestamp {
-        self.parts.clock.now()
-    }
-
-    /// Returns the files that mounts have open for writing or locked.
-    pub fn files_in_use(&self) -> &FilesInUse {
-        &self.busy
-    }
-
-    /// Returns the files whose written bytes could not be stored.
-    pub fn unsaved(&self) -> &UnsavedFiles {
-        &self.unsaved
-    }
-
-    pub(crate) fn random(&self, bytes: &mut [u8]) {
-        (self.parts.random)(bytes);
-    }
-
-    /// Returns the jitter of a retry, for [`larder_policy::Retry`].
-    pub fn jitter(&self) -> u32 {
-        jitter(self.parts.random)
     }
 }
 

@@ -39,7 +39,7 @@ mod worker;
 pub use actor::{Actor, Door};
 pub use cache::CacheCounts;
 pub use clock::Clock;
-pub use components::{Components, DriveParts, DriveSettings};
+pub use components::{DriveParts, DriveSettings};
 pub use device_rules::{DeviceRules, FilteredCatalog, NodePath, Placements, Subtree};
 pub use drive::copy::{Copier, CopyDepth};
 pub use drive::filtered::RulesUpdate;

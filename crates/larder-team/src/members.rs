@@ -328,7 +328,7 @@ impl Members {
     /// `NotFound` for an unknown project; errors of the store.
     pub(crate) fn end_writer(&self, project: ProjectNumber, user: &str) -> Result<()> {
         let drive = self.drives.open(project)?;
-        drive.locks().end_locks_of(&drive, user)?;
+        drive.locks().end_locks_of(user)?;
         drive.forget_favourites(user)
     }
 }

@@ -310,7 +310,7 @@ impl Operator {
             Err(error) if error.kind() == ErrorKind::NotFound => return self.status_of_unsaved(path, error),
             node => node?,
         };
-        let locks = drive.locks().covering(drive, node.id)?.into_iter();
+        let locks = drive.locks().covering(node.id)?.into_iter();
         let locks = locks.map(|lock| LockAnswer {
             user: lock.user,
             shared: lock.shared,
@@ -365,7 +365,7 @@ impl Operator {
         }
         let drive = self.drive();
         let node = self.drive().resolve(path)?;
-        let broken = drive.locks().break_locks(drive, node.id)?.into_iter();
+        let broken = drive.locks().break_locks(node.id)?.into_iter();
         // The file may have other names.
         let other = |root| if root == node.id { None } else { drive.path_of(root).ok() };
         Ok(broken

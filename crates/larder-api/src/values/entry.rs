@@ -160,7 +160,7 @@ impl<'a> FileDescriber<'a> {
 
     /// Describes the node at `path`.
     pub(crate) fn entry(&self, path: &DrivePath, node: &Node) -> Result<FileEntry> {
-        let locks = self.drive.locks().covering(self.drive, node.id)?;
+        let locks = self.drive.locks().covering(node.id)?;
         self.described(path, node, locks.first())
     }
 
@@ -172,12 +172,12 @@ impl<'a> FileDescriber<'a> {
 
     /// Returns a lock that covers everything in a folder, if there is one, for [`FileDescriber::member`].
     pub(crate) fn lock_over(&self, folder: NodeId) -> Result<Option<Lock>> {
-        Ok(self.drive.locks().over(self.drive, folder, self.user, 1)?.pop())
+        Ok(self.drive.locks().over(folder, self.user, 1)?.pop())
     }
 
     /// Describes an entry of a folder. `over` is a lock that covers the whole folder.
     pub(crate) fn member(&self, path: &DrivePath, node: &Node, over: Option<&Lock>) -> Result<FileEntry> {
-        let own = self.drive.locks().on(self.drive, node.id, self.user, 1);
+        let own = self.drive.locks().on(node.id, self.user, 1);
         self.described(path, node, own.first().or(over))
     }
 

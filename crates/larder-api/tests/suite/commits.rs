@@ -199,7 +199,7 @@ fn repeating_a_request_is_idempotent() {
         owner_xml: String::new(),
         timeout_s: 60,
     };
-    world.drive.locks().acquire(&world.drive, &actor(), request).expect("the lock is acquired");
+    world.drive.locks().acquire(&actor(), request).expect("the lock is acquired");
     let locked = world.feed_end();
     assert_eq!((&push(&world, &ed, &entries[..1])["done"], world.feed_end()), (&json!(1), locked));
 }
@@ -336,7 +336,7 @@ fn a_locked_file_is_refused_as_unavailable() {
     let node = world.put(NodeId::ROOT, "f", b"f").id;
     let request =
         LockRequest { root: node, deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
-    world.drive.locks().acquire(&world.drive, &actor(), request).expect("the lock is acquired");
+    world.drive.locks().acquire(&actor(), request).expect("the lock is acquired");
     let steps = vec![OutboxStep::Content { node, was: None, head: Head::default(), mtime: Timestamp(1) }];
     assert_eq!(refused(&world, &ed, steps.clone()), "unavailable");
     world.clock.advance(61_000_000_000);

@@ -212,8 +212,8 @@ fn move_elsewhere(
     };
     let entry = entry.ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
     // Otherwise a lock on the source would be noticed only after the copy.
-    drive.locks().check(drive, &call.actor(), entry.0, false)?;
-    drive.locks().check(drive, &call.actor(), node.id, true)?;
+    drive.locks().check(&call.actor(), entry.0, false)?;
+    drive.locks().check(&call.actor(), node.id, true)?;
     let source = SeenNode::new(drive, node, entry)?;
     let (ends, copy) = make_copy(call, to, CopyDepth::Infinity, copier)?;
     let copy = SeenNode::new(&to.service.drive, copy, ends.to);

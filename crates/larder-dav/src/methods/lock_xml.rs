@@ -69,11 +69,11 @@ impl Discovery {
     /// Returns errors of the catalog.
     pub(crate) fn of(&mut self, node: &Node) -> Result<Vec<Arc<VisibleLock>>> {
         let drive = &self.service.drive;
-        let own = drive.locks().on(drive, node.id, &self.user, SHOWN_MAX);
+        let own = drive.locks().on(node.id, &self.user, SHOWN_MAX);
         let mut locks: Vec<Arc<VisibleLock>> = own.into_iter().map(VisibleLock::new).collect();
         if node.id != NodeId::ROOT {
             if self.folder.as_ref().is_none_or(|folder| folder.id != node.parent) {
-                let over = drive.locks().over(drive, node.parent, &self.user, SHOWN_MAX)?;
+                let over = drive.locks().over(node.parent, &self.user, SHOWN_MAX)?;
                 self.folder = Some(Folder::new(&self.service, node.parent, over)?);
             }
             locks.extend(self.folder.iter().flat_map(|folder| folder.locks.iter().cloned()));

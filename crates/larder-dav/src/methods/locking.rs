@@ -131,7 +131,7 @@ fn acquire(
         owner_xml: wanted.owner_xml.clone(),
         timeout_s,
     };
-    let lock = drive.locks().acquire(drive, &call.actor(), request).map_err(|error| {
+    let lock = drive.locks().acquire(&call.actor(), request).map_err(|error| {
         if created {
             undo_creation(call, &found);
         }
@@ -144,7 +144,7 @@ fn acquire(
     })?;
     if !is_in_tree(drive.catalog(), found.node.id)? {
         // Another client has deleted the resource just before the lock was taken. The URL is free now.
-        drive.locks().release(drive, &call.actor(), &lock.token)?;
+        drive.locks().release(&call.actor(), &lock.token)?;
         return Err(Failure::from(Error::not_found(call.head.uri.path())).disturbed());
     }
     let mut response = answer(call, &found, &lock)?;
@@ -160,11 +160,11 @@ fn refresh(call: &DavCall, resolved: Resolved, timeout_s: u64) -> Result<Respons
     let Resolved::Known(found) = resolved else { return Err(Error::not_found(call.head.uri.path()).into()) };
     let drive = &call.service.drive;
     let tokens: Vec<&str> = call.conditions.tokens().collect();
-    let covering = drive.locks().which_cover(drive, &tokens, found.node.id, false)?;
+    let covering = drive.locks().which_cover(&tokens, found.node.id, false)?;
     let no_lock =
         || mismatch(StatusCode::PRECONDITION_FAILED, "the If header names no lock of this resource");
     let token = covering.first().ok_or_else(no_lock)?;
-    match drive.locks().refresh(drive, &call.actor(), token, timeout_s) {
+    match drive.locks().refresh(&call.actor(), token, timeout_s) {
         Ok(lock) => answer(call, &found, &lock),
         // It expired just now.
         Err(error) if error.kind() == ErrorKind::NotFound => Err(no_lock()),
@@ -180,10 +180,10 @@ fn release(call: &DavCall, token: &str) -> Result<(), Failure> {
     let drive = &call.service.drive;
     let no_lock = || mismatch(StatusCode::CONFLICT, "no lock with this token covers the resource");
     let Resolved::Known(found) = resolved else { return Err(no_lock()) };
-    drive.locks().find(drive, token, found.node.id)?.ok_or_else(no_lock)?;
+    drive.locks().find(token, found.node.id)?.ok_or_else(no_lock)?;
     // The lock may be of the same user, who made it with other credentials.
     call.may_write()?;
-    drive.locks().release(drive, &call.actor(), token).map_err(|error| match error.kind() {
+    drive.locks().release(&call.actor(), token).map_err(|error| match error.kind() {
         ErrorKind::NotFound => no_lock(),
         _ => error.into(),
     })

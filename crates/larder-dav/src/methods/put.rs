@@ -231,12 +231,12 @@ fn plan(call: &DavCall, declared: Option<u64>, part: Option<UpdateRange>) -> Res
             return Err(Error::denied(call.head.uri.path()).into());
         }
         Resolved::Known(found) => {
-            drive.locks().check(drive, &actor, found.node.id, false)?;
+            drive.locks().check(&actor, found.node.id, false)?;
             let (parent, name) = found.entry.ok_or_else(|| Error::denied(call.head.uri.path()))?;
             (parent, name, Some(found.node))
         }
         Resolved::Free { parent, name } => {
-            drive.locks().check(drive, &actor, parent, false)?;
+            drive.locks().check(&actor, parent, false)?;
             (parent, name, None)
         }
         Resolved::Nowhere | Resolved::Top => {

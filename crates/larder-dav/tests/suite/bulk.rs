@@ -195,7 +195,7 @@ fn many_locks_are_listed_in_bounded_memory() {
             owner_xml: owner_xml.clone(),
             timeout_s: 600,
         };
-        server.drive.locks().acquire(&server.drive, &actor, request).expect("shared lock was granted");
+        server.drive.locks().acquire(&actor, request).expect("shared lock was granted");
     }
     let (_, found) = measured(&server, "1", "", "<D:activelock>");
     assert_eq!(found, 21 * 100, "each resource lists at most 100 locks");

@@ -328,10 +328,10 @@ fn others_see_a_lock_without_downloading_the_file() {
     let file = world.server.node("a/f").id;
     let free = tags();
     assert_eq!(permissions(), "RGDNVW");
-    let lock = drive.locks().acquire_for_user(drive, &other, file, 60).expect("nothing else is locked");
+    let lock = drive.locks().acquire_for_user(&other, file, 60).expect("nothing else is locked");
     let locked = check(&free);
     assert_eq!(permissions(), "G");
-    drive.locks().release(drive, &other, &lock.token).expect("the lock is held");
+    drive.locks().release(&other, &lock.token).expect("the lock is held");
     check(&locked);
     assert_eq!(permissions(), "RGDNVW");
     // The own lock takes nothing away.

@@ -189,7 +189,7 @@ impl<'a> Copier<'a> {
         if let Some(old) = &old {
             ops.push(removal(old, &to, replace)?);
             // The last commit checks this again, when a large copy has been made.
-            drive.locks.check_ahead(drive, self.actor, &ops)?;
+            drive.locks.check_ahead(self.actor, &ops)?;
         }
         expect.push(Expect::Name(to.0, to.1.clone(), old.map(|node| node.id)));
         let of = (source.id, to.clone(), depth);

@@ -2,7 +2,7 @@
 //! locks, open files and commits are the same in both. `device_rules` hides the names.
 
 use crate::device_rules::{FilteredCatalog, Placements, Update};
-use crate::{Components, Drive};
+use crate::{Drive, DriveParts};
 use larder_core::Result;
 use larder_protocol::RulesRecord;
 use larder_store::{Catalog, Commit, Durability};
@@ -12,26 +12,26 @@ impl Drive {
     /// Returns this drive filtered by a device's rules: same locks, commits and content, but only the names
     /// that the rules show. Only for a drive that has all its content.
     pub fn filtered_by(&self, placements: Arc<Placements>) -> Arc<Self> {
-        let components =
-            self.components.over(|catalog| Arc::new(FilteredCatalog::new(catalog, placements.clone())));
-        self.with(components, placements)
+        let catalog = FilteredCatalog::new(self.parts.catalog.clone(), placements.clone());
+        self.with(catalog, placements)
     }
 
     /// Does the same for a single request. Each folder is matched against the rules once and assumed not to
     /// move.
     pub fn filtered_for_request(&self, placements: Arc<Placements>) -> Arc<Self> {
-        let components = self
-            .components
-            .over(|catalog| Arc::new(FilteredCatalog::for_request(catalog, placements.clone())));
-        self.with(components, placements)
+        let catalog = FilteredCatalog::for_request(self.parts.catalog.clone(), placements.clone());
+        self.with(catalog, placements)
     }
 
-    fn with(&self, components: Components, placements: Arc<Placements>) -> Arc<Self> {
+    fn with(&self, catalog: FilteredCatalog, placements: Arc<Placements>) -> Arc<Self> {
+        let parts = DriveParts { catalog: Arc::new(catalog), ..self.parts.clone() };
         Arc::new(Self {
-            components,
+            parts: parts.clone(),
+            busy: self.busy.clone(),
+            unsaved: self.unsaved.clone(),
             settings: self.settings.clone(),
             caches: self.caches.clone(),
-            locks: self.locks.clone(),
+            locks: self.locks.for_view(parts),
             privileges: self.privileges.clone(),
             access_times: self.access_times.clone(),
             copy_locks: self.copy_locks.clone(),

@@ -15,6 +15,7 @@ pub(crate) mod filtered;
 pub(crate) mod hashes;
 pub(crate) mod held;
 pub(crate) mod local_state;
+mod parts;
 pub(crate) mod project_drives;
 pub(crate) mod purge;
 pub(crate) mod quota;
@@ -36,7 +37,7 @@ use crate::horizon::{Horizon, SnapshotPin};
 use crate::locks::Locks;
 use crate::names::SearchableNames;
 use crate::privileges::{Privileges, RestoredPrivileges};
-use crate::{Actor, Components, Door, DriveParts, DriveSettings, KeyedLocks};
+use crate::{Actor, Door, DriveParts, DriveSettings, FilesInUse, KeyedLocks, UnsavedFiles};
 use access_times::LazyTimes;
 use file_counter::FileCounter;
 use hashes::ContentHashes;
@@ -50,7 +51,6 @@ use quota::{NO_QUOTA, SharedQuota, UnfinishedUploads};
 use search::recent::RecentFiles;
 use shared_time::SharedTime;
 use sorted::SortedFolders;
-use std::ops::Deref;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use steps::HiddenFolders;
@@ -82,10 +82,12 @@ use steps::HiddenFolders;
 /// # Ok::<(), larder_core::Error>(())
 /// ```
 pub struct Drive {
-    pub(crate) components: Components,
+    parts: DriveParts,
+    busy: Arc<FilesInUse>,
+    unsaved: Arc<UnsavedFiles>,
     pub(crate) settings: DriveSettings,
     pub(crate) caches: Arc<Caches>,
-    pub(crate) locks: Arc<Locks>,
+    pub(crate) locks: Locks,
     pub(crate) privileges: Arc<Privileges>,
     /// The catalog as the collector of access times; `None` on a device, where reads set none.
     pub(crate) access_times: Option<Arc<LazyTimes>>,
@@ -114,15 +116,6 @@ pub struct Drive {
     is_mirror: bool,
     /// The rules that decide which nodes are shown; `None` if all are.
     pub(crate) placements: Option<Arc<Placements>>,
-}
-
-/// Makes the methods of [`Components`] available on a drive.
-impl Deref for Drive {
-    type Target = Components;
-
-    fn deref(&self) -> &Components {
-        &self.components
-    }
 }
 
 impl Drive {
@@ -173,7 +166,7 @@ impl Drive {
     fn of_project(parts: DriveParts, settings: DriveSettings, shared: SharedDriveState) -> Result<Self> {
         let SharedDriveState { caches, copy_locks, known_time, file_counter, sorted, hashes, name_memory } =
             shared;
-        let locks = Arc::new(Locks::load(&parts, known_time.look(settings.history_ns).0)?);
+        Locks::load(&parts, known_time.look(settings.history_ns).0)?;
         let names = SearchableNames::new(parts.catalog.clone(), name_memory);
         let recent = RecentFiles::new(parts.catalog.clone());
         // A mirror has the access times of its server.
@@ -190,8 +183,12 @@ impl Drive {
             }
             None => parts,
         };
+        let busy = Arc::<FilesInUse>::default();
+        let locks = Locks::new(parts.clone(), busy.clone());
         Ok(Self {
-            components: Components::new(parts),
+            parts,
+            busy,
+            unsaved: Arc::default(),
             history_ns: Arc::new(AtomicI64::new(settings.history_ns)),
             settings,
             caches,
@@ -301,8 +298,8 @@ impl Drive {
         attribute_limit::check(self.catalog(), actor, &ops)?;
         let restored = RestoredPrivileges::find(self.catalog(), actor, &ops)?;
         // A request for a lock waits until the commit is made, but not until it is durable.
-        let permit = self.locks.permit(self, actor, &ops)?;
-        expect.extend(permit.expected(self, actor));
+        let permit = self.locks.permit(actor, &ops)?;
+        expect.extend(permit.expected(actor));
         let (turn, ops) = self.privileges.allow(actor, restored, ops)?;
         let _pending = (actor.door != Door::Mount).then(|| self.subscribers.pending_notification());
         let committed = self.apply(op_id, expect, self.authors.sign(actor, ops), Durability::Process)?;

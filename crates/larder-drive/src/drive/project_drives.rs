@@ -59,6 +59,6 @@ impl Drive {
 
     /// Returns true if `other` is a drive of the same project, perhaps filtered by rules.
     pub(super) fn is_same_project(&self, other: &Drive) -> bool {
-        Arc::ptr_eq(&self.locks, &other.locks)
+        Arc::ptr_eq(&self.busy, &other.busy)
     }
 }

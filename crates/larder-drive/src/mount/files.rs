@@ -98,7 +98,7 @@ impl Mount {
             // Check only after the handle is registered as a writer: if a lock is taken at the same time, one
             // of the two sees the other. A commit that passed its own check earlier is finished by now, and
             // has to be followed before anything is written over it.
-            self.drive.locks().check_after_commits(&self.drive, actor, file.id)?;
+            self.drive.locks().check_after_commits(actor, file.id)?;
             if !last && file.is_replaced() {
                 return Ok(false);
             }

@@ -213,10 +213,10 @@ fn locks_bind_others_expire_and_survive_a_restart() {
         owner_xml: "<href>ann</href>".into(),
         timeout_s: 10,
     };
-    let lock = f.drive.locks().acquire(&f.drive, &f.actor, request.clone()).expect("lock was acquired");
+    let lock = f.drive.locks().acquire(&f.actor, request.clone()).expect("lock was acquired");
     assert_eq!(f.put(folder, "a", b"x").expect_err("lock token is missing").kind(), ErrorKind::Locked);
     assert_eq!(
-        f.drive.locks().acquire(&f.drive, &f.actor, request).expect_err("the lock exists already").kind(),
+        f.drive.locks().acquire(&f.actor, request).expect_err("the lock exists already").kind(),
         ErrorKind::Locked
     );
     let again = DriveParts {
@@ -226,10 +226,7 @@ fn locks_bind_others_expire_and_survive_a_restart() {
         random: |_| {},
     };
     let again = Drive::open(again, DriveSettings::default()).expect("drive opens");
-    assert_eq!(
-        again.locks().covering(&again, folder).expect("the locks are readable"),
-        std::slice::from_ref(&lock)
-    );
+    assert_eq!(again.locks().covering(folder).expect("the locks are readable"), std::slice::from_ref(&lock));
     let mut holder = f.actor.clone();
     holder.lock_tokens.push(lock.token);
     f.drive.make_folder(&holder, folder, name("sub"), 0o755).expect("the holder may change the folder");
@@ -250,7 +247,7 @@ fn repeating_a_commit_succeeds_despite_new_locks() {
         f.drive.commit_once(&f.actor, OpId(op_id), vec![], vec![Op::SetAttrs { node: id, attrs }])
     };
     assert_eq!(commit(1, 0o600).expect("first commit").changes.len(), 1);
-    f.drive.locks().acquire(&f.drive, &f.actor, lock_of(id, false)).expect("lock was acquired");
+    f.drive.locks().acquire(&f.actor, lock_of(id, false)).expect("lock was acquired");
     assert_eq!(commit(1, 0o640).expect("repeated commit").changes, []);
     assert_eq!(commit(2, 0o640).expect_err("another commit is refused").kind(), ErrorKind::Locked);
     f.drive.settle().expect("the log is durable");
@@ -264,9 +261,9 @@ fn expired_locks_leave_no_records() {
     let b = f.put(NodeId::ROOT, "b", b"x").expect("the content is stored");
     let records =
         || f.catalog.records_page(RawTable::Locks, None, usize::MAX).expect("the records are readable").len();
-    f.drive.locks().acquire(&f.drive, &f.actor, lock_of(a, false)).expect("lock was acquired");
+    f.drive.locks().acquire(&f.actor, lock_of(a, false)).expect("lock was acquired");
     f.clock.advance(20 * SECOND);
-    f.drive.locks().acquire(&f.drive, &f.actor, lock_of(b, false)).expect("lock was acquired");
+    f.drive.locks().acquire(&f.actor, lock_of(b, false)).expect("lock was acquired");
     assert_eq!(records(), 1);
     f.clock.advance(20 * SECOND);
     let again = DriveParts {
@@ -287,7 +284,7 @@ fn a_folder_is_busy_while_a_file_in_it_is_written() {
     let sub = f.drive.make_folder(&f.actor, folder, name("sub"), 0o755).expect("folder was created").id;
     let id = f.put(sub, "a", b"x").expect("the content is stored");
     let writing = f.drive.files_in_use().writing(id);
-    let acquire = |deep| f.drive.locks().acquire(&f.drive, &f.actor, lock_of(folder, deep));
+    let acquire = |deep| f.drive.locks().acquire(&f.actor, lock_of(folder, deep));
     assert_eq!(acquire(true).expect_err("a file below is being written").kind(), ErrorKind::Locked);
     let rename = |text| {
         let from = (NodeId::ROOT, name("d"));
@@ -299,7 +296,7 @@ fn a_folder_is_busy_while_a_file_in_it_is_written() {
     assert_eq!(remove().expect_err("the folder is busy").kind(), ErrorKind::Locked);
     f.put(folder, "b", b"members come and go").expect("the content is stored");
     let lock = acquire(false).expect("lock on the folder only");
-    f.drive.locks().release(&f.drive, &f.actor, &lock.token).expect("the handle is released");
+    f.drive.locks().release(&f.actor, &lock.token).expect("the handle is released");
     drop(writing);
     rename("e").expect("folder is no longer busy");
 }
@@ -372,11 +369,10 @@ fn a_lock_and_a_concurrent_commit_exclude_each_other() {
         });
         let version = || f.catalog.node(id).expect("node exists").version;
         let changed = (0..2000).any(|_| {
-            let lock =
-                f.drive.locks().acquire(&f.drive, &other, lock_of(id, false)).expect("lock was acquired");
+            let lock = f.drive.locks().acquire(&other, lock_of(id, false)).expect("lock was acquired");
             let locked = version();
             let changed = (0..50).any(|_| version() != locked);
-            f.drive.locks().release(&f.drive, &other, &lock.token).expect("the handle is released");
+            f.drive.locks().release(&other, &lock.token).expect("the handle is released");
             changed
         });
         done.store(true, Ordering::Release);

@@ -55,11 +55,11 @@ impl Fixture {
 
     fn lock(&self, user: &str, root: NodeId, deep: bool, shared: bool) -> larder_core::Result<Lock> {
         let request = LockRequest { root, deep, shared, owner_xml: String::new(), timeout_s: 60 };
-        self.drive.locks().acquire(&self.drive, &actor(user), request)
+        self.drive.locks().acquire(&actor(user), request)
     }
 
     fn is_free(&self, node: NodeId) -> bool {
-        self.drive.locks().check(&self.drive, &actor("owner"), node, true).is_ok()
+        self.drive.locks().check(&actor("owner"), node, true).is_ok()
     }
 
     fn records(&self) -> usize {
@@ -79,7 +79,7 @@ fn name(text: &str) -> Name {
 fn only_an_owner_can_release_the_lock_of_another_user() {
     let f = Fixture::new();
     let lock = f.lock("ed", NodeId::ROOT, true, false).expect("lock was acquired");
-    let release = |by: &Actor| f.drive.locks().release(&f.drive, by, &lock.token);
+    let release = |by: &Actor| f.drive.locks().release(by, &lock.token);
     assert_eq!(release(&actor("vi")).expect_err("another user's lock").kind(), ErrorKind::Denied);
     assert!(!f.is_free(NodeId::ROOT));
     release(&Actor { is_owner: true, ..actor("owner") }).expect("an owner may release any lock");
@@ -104,14 +104,14 @@ fn a_lock_that_could_not_be_taken_is_not_held() {
             faults.fail(call, passes, 1, ErrorKind::Unavailable);
             let request =
                 LockRequest { root, deep: true, shared: false, owner_xml: String::new(), timeout_s: 60 };
-            let taken = drive.locks().acquire(&drive, &actor("ed"), request);
+            let taken = drive.locks().acquire(&actor("ed"), request);
             faults.heal();
             if let Ok(lock) = taken {
                 assert!(passes > 0, "{call:?} was never called");
-                drive.locks().release(&drive, &actor("ed"), &lock.token).expect("the handle is released");
+                drive.locks().release(&actor("ed"), &lock.token).expect("the handle is released");
                 break;
             }
-            drive.locks().check(&drive, &actor("vi"), root, true).expect("no lock is held");
+            drive.locks().check(&actor("vi"), root, true).expect("no lock is held");
             assert!(catalog.records_page(RawTable::Locks, None, 1).expect("the index answers").is_empty());
         }
     }
@@ -130,7 +130,7 @@ fn a_lock_refused_by_a_failing_disk_does_not_return() {
             DriveParts { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
         Drive::open(parts, DriveSettings::default()).expect("drive opens")
     };
-    let is_free = |drive: &Drive| drive.locks().check(drive, &actor("vi"), NodeId::ROOT, true).is_ok();
+    let is_free = |drive: &Drive| drive.locks().check(&actor("vi"), NodeId::ROOT, true).is_ok();
     let drive = open(&clock);
     // After a failed sync, a store accepts no writes.
     faults.fail(StoreCall::Sync, 0, 1, ErrorKind::Unavailable);
@@ -142,7 +142,7 @@ fn a_lock_refused_by_a_failing_disk_does_not_return() {
         owner_xml: String::new(),
         timeout_s: 60,
     };
-    drive.locks().acquire(&drive, &actor("ed"), request).expect_err("the disk fails");
+    drive.locks().acquire(&actor("ed"), request).expect_err("the disk fails");
     assert!(is_free(&drive));
     // After a power cut, it could be a lock that was granted.
     assert!(!is_free(&open(&Clock::manual(start))));
@@ -183,7 +183,7 @@ fn breaking_locks_at_a_folder_frees_its_whole_tree() {
     f.lock("ed", a, true, true).expect("lock was acquired");
     f.lock("vi", c, false, true).expect("shared lock was acquired");
     f.lock("ed", other, true, false).expect("lock was acquired");
-    let broken = f.drive.locks().break_locks(&f.drive, b).expect("locks were broken");
+    let broken = f.drive.locks().break_locks(b).expect("locks were broken");
     let mut roots: Vec<NodeId> = broken.iter().map(|lock| lock.root).collect();
     roots.sort();
     assert_eq!(roots, [a, c]);
@@ -198,7 +198,7 @@ fn the_locks_of_a_removed_user_are_released() {
     let b = f.folder(NodeId::ROOT, "b");
     f.lock("ed", a, true, false).expect("lock was acquired");
     f.lock("vi", b, true, false).expect("lock was acquired");
-    assert_eq!(f.drive.locks().end_locks_of(&f.drive, "ed").expect("locks were released"), 1);
+    assert_eq!(f.drive.locks().end_locks_of("ed").expect("locks were released"), 1);
     assert!(f.is_free(a) && !f.is_free(b));
 }
 
@@ -208,9 +208,8 @@ fn a_refused_user_can_find_the_lock() {
     let above = f.folder(NodeId::ROOT, "a");
     let locked = f.folder(above, "b");
     let lock = f.lock("ed", locked, false, false).expect("lock was acquired");
-    let found = |by: &Actor, deep| {
-        f.drive.locks().blocking_root(&f.drive, by, above, deep).expect("the locks are readable")
-    };
+    let found =
+        |by: &Actor, deep| f.drive.locks().blocking_root(by, above, deep).expect("the locks are readable");
     assert_eq!((found(&actor("ed"), true), found(&actor("ed"), false)), (Some(locked), None));
     let carrier = |user| Actor { lock_tokens: vec![lock.token.clone()], ..actor(user) };
     assert_eq!((found(&carrier("ed"), true), found(&carrier("vi"), true)), (None, Some(locked)));
@@ -235,26 +234,22 @@ fn a_lock_for_a_user_binds_only_others() {
     let target =
         WriteTarget { parent: folder, name: name("b"), expect: Vec::new(), mtime: None, mode: 0o644 };
     let file = f.drive.upload().finish(&actor("ed"), target).expect("the file is stored").id;
-    let lock = f.drive.locks().acquire_for_user(&f.drive, &actor("ed"), file, 60);
+    let lock = f.drive.locks().acquire_for_user(&actor("ed"), file, 60);
     let lock = lock.expect("lock was acquired");
     let check = |f: &Fixture| {
         for (node, deep) in [(file, false), (folder, true)] {
-            let may = |user| f.drive.locks().check(&f.drive, &actor(user), node, deep).is_ok();
+            let may = |user| f.drive.locks().check(&actor(user), node, deep).is_ok();
             assert_eq!((may("ed"), may("vi")), (true, false), "{node}");
         }
-        let found = |user| {
-            f.drive
-                .locks()
-                .blocking_root(&f.drive, &actor(user), folder, true)
-                .expect("the locks are readable")
-        };
+        let found =
+            |user| f.drive.locks().blocking_root(&actor(user), folder, true).expect("the locks are readable");
         assert_eq!((found("ed"), found("vi")), (None, Some(file)));
     };
     check(&f);
     let f = f.restarted();
     check(&f);
-    assert_eq!(f.drive.locks().on(&f.drive, file, "ed", 1), std::slice::from_ref(&lock));
-    f.drive.locks().release(&f.drive, &actor("ed"), &lock.token).expect("the user holds it");
+    assert_eq!(f.drive.locks().on(file, "ed", 1), std::slice::from_ref(&lock));
+    f.drive.locks().release(&actor("ed"), &lock.token).expect("the user holds it");
     assert!(f.is_free(folder));
 }
 
@@ -274,13 +269,13 @@ fn a_clock_jump_neither_ends_nor_extends_a_lock() {
         let f = Fixture::new();
         let lock = f.lock("ed", NodeId::ROOT, true, false).expect("lock was acquired");
         f.clock.jump(jump);
-        let shown = f.drive.locks().covering(&f.drive, NodeId::ROOT).expect("the locks are readable");
+        let shown = f.drive.locks().covering(NodeId::ROOT).expect("the locks are readable");
         assert_eq!(shown[0].expires.0 - f.clock.now().0, 60 * SECOND, "{jump}");
         f.clock.advance(59 * SECOND);
         assert!(!f.is_free(NodeId::ROOT), "{jump}");
         f.clock.advance(2 * SECOND);
         assert!(f.is_free(NodeId::ROOT), "{jump}");
-        assert!(f.drive.locks().release(&f.drive, &actor("ed"), &lock.token).is_err());
+        assert!(f.drive.locks().release(&actor("ed"), &lock.token).is_err());
     }
 }
 

@@ -286,7 +286,7 @@ fn locks_bind_only_their_project() {
     assert_eq!(ids[0], ids[1], "each project has ids of its own");
     let request =
         LockRequest { root: ids[0], deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
-    server.home.locks().acquire(&server.home, &server.actor, request).expect("lock was acquired");
+    server.home.locks().acquire(&server.actor, request).expect("lock was acquired");
     let other = Actor::new(Door::Dav, 0, 0, "ben");
     let remove = |drive: &Arc<Drive>| {
         drive.remove(&other, ROOT, &name("a"), Unlink::File).map_err(|error| error.kind())

@@ -248,7 +248,7 @@ fn a_removed_user_leaves_nothing_to_a_later_one() {
         owner_xml: String::new(),
         timeout_s: 60,
     };
-    team.home().locks().acquire(team.home(), &actor, request).expect("the folder is free");
+    team.home().locks().acquire(&actor, request).expect("the folder is free");
     let mark = team.home().favourite_ops("ann", NodeId::ROOT, true).expect("the marks are readable");
     team.home().commit(&actor, Vec::new(), mark, Durability::Process).expect("the mark is stored");
 
@@ -268,7 +268,7 @@ fn a_removed_user_leaves_nothing_to_a_later_one() {
     added.expect("the name is free");
     assert!(team.callers().token_caller(&secret).expect("the record is readable").is_none());
     assert_eq!(team.tokens().count("ann").expect("the record is readable"), 0);
-    let locks = team.home().locks().covering(team.home(), NodeId::ROOT);
+    let locks = team.home().locks().covering(NodeId::ROOT);
     assert!(locks.expect("the locks are readable").is_empty());
     assert_eq!(team.home().favourites("ann").expect("the marks are readable"), []);
     team.remove_user(&operator(), "ann").expect("she is removed at once");

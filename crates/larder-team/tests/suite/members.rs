@@ -185,8 +185,8 @@ fn a_member_who_may_only_read_holds_no_lock() {
     let drive = team.access().enter(&ben, &project, ProjectAction::Write).expect("an editor may").drive;
     let root = NodeId::ROOT;
     let request = LockRequest { root, deep: true, shared: false, owner_xml: String::new(), timeout_s: 60 };
-    drive.locks().acquire(&drive, &Actor::new(Door::Dav, 0, 0, "ben"), request).expect("it is free");
-    let locks = || drive.locks().covering(&drive, root).expect("the locks are readable").len();
+    drive.locks().acquire(&Actor::new(Door::Dav, 0, 0, "ben"), request).expect("it is free");
+    let locks = || drive.locks().covering(root).expect("the locks are readable").len();
     assert_eq!(locks(), 1);
     let viewer = NewMember { user: "ben".to_owned(), role: Role::Viewer };
     team.members().change(&ann, &project, &viewer).expect("an owner may");

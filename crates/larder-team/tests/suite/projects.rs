@@ -270,7 +270,7 @@ fn a_name_is_free_once_its_user_left_all_projects() {
         owner_xml: String::new(),
         timeout_s: 60,
     };
-    drive.locks().acquire(&drive, &Actor::new(Door::Dav, 0, 0, "ben"), request).expect("it is free");
+    drive.locks().acquire(&Actor::new(Door::Dav, 0, 0, "ben"), request).expect("it is free");
 
     let add = || team.accounts().add(&operator(), user("ben", ServerRole::User, None))?.commit();
     // The disk fails after the first commits, in which he loses his access and leaves a project.
@@ -285,7 +285,7 @@ fn a_name_is_free_once_its_user_left_all_projects() {
         let members = team.members().list(&ann, project, None, 1000).expect("the members are readable").items;
         assert_eq!(members.iter().map(|member| &member.user[..]).collect::<Vec<_>>(), ["ann"]);
     }
-    assert!(drive.locks().covering(&drive, NodeId::ROOT).expect("the locks are readable").is_empty());
+    assert!(drive.locks().covering(NodeId::ROOT).expect("the locks are readable").is_empty());
 }
 
 #[test]

@@ -268,12 +268,12 @@ fn a_webdav_lock_applies_to_the_mount() {
     let request = LockRequest { root, deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
     let locks = mount.drive().locks();
     mount.until_closed("f");
-    let lock = locks.acquire(mount.drive(), &dav(), request).expect("the file is not open");
+    let lock = locks.acquire(&dav(), request).expect("the file is not open");
     assert_eq!(errno(File::options().write(true).open(mount.path("f"))), raw(Errno::BUSY));
     assert_eq!(errno(fs::remove_file(mount.path("f"))), raw(Errno::BUSY));
     assert_eq!(errno(fs::rename(mount.path("f"), mount.path("g"))), raw(Errno::BUSY));
     assert_eq!(fs::read(mount.path("f")).expect("the file is read"), b"x");
-    locks.release(mount.drive(), &dav(), &lock.token).expect("the handle is released");
+    locks.release(&dav(), &lock.token).expect("the handle is released");
     fs::write(mount.path("f"), "y").expect("the file is written");
     assert_eq!(mount.download("f").expect("the file is closed"), b"y");
     assert_eq!(mount.drive().path_of(root).expect("the root has a path"), drive_path("f"));

@@ -278,8 +278,8 @@ impl<'a> Change<'a> {
         let moves = self.delta.op == Operation::Rename;
         if moves {
             // Otherwise, a lock on the source would be noticed only after the copy.
-            self.drive.locks().check(self.drive, self.actor, from.0, false)?;
-            self.drive.locks().check(self.drive, self.actor, node.id, true)?;
+            self.drive.locks().check(self.actor, from.0, false)?;
+            self.drive.locks().check(self.actor, node.id, true)?;
         }
         let source = SeenNode::new(self.drive, node.clone(), from)?;
         let new = self.new_place(there, to)?;

@@ -25,11 +25,11 @@ pub(crate) fn take(call: &ApiCall) -> Outcome {
     let actor = actor(&entered, by);
     let is_held = match own(drive, file.id, &by.user) {
         Some(lock) if lock.timeout_s == LIFETIME_S => {
-            existing(drive.locks().refresh(drive, &actor, &lock.token, LIFETIME_S))?.is_some()
+            existing(drive.locks().refresh(&actor, &lock.token, LIFETIME_S))?.is_some()
         }
         lock => lock.is_some(),
     };
-    if !is_held && let Err(error) = drive.locks().acquire_for_user(drive, &actor, file.id, LIFETIME_S) {
+    if !is_held && let Err(error) = drive.locks().acquire_for_user(&actor, file.id, LIFETIME_S) {
         // Another page of this user may have been faster.
         own(drive, file.id, &by.user).ok_or(error)?;
     }
@@ -45,12 +45,12 @@ pub(crate) fn end(call: &ApiCall) -> Outcome {
     let drive = &entered.drive;
     let file = drive.resolve(&path_in_url(call.param("path"))?)?;
     if let Some(lock) = own(drive, file.id, &by.user).filter(|lock| lock.timeout_s == LIFETIME_S) {
-        existing(drive.locks().release(drive, &actor(&entered, by), &lock.token))?;
+        existing(drive.locks().release(&actor(&entered, by), &lock.token))?;
     }
     Ok(Reply::empty())
 }
 
 /// Returns the lock on a file that spares all clients of `user`.
 fn own(drive: &Drive, file: NodeId, user: &str) -> Option<Lock> {
-    drive.locks().on(drive, file, user, 1).pop().filter(|lock| lock.spares_user && lock.user == user)
+    drive.locks().on(file, user, 1).pop().filter(|lock| lock.spares_user && lock.user == user)
 }

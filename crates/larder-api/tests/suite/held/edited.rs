@@ -89,10 +89,9 @@ fn an_edit_that_was_refused_at_first_is_completed_too() {
     let new = random(1000);
     store(&world, &new);
     let head = longer(&owner, &new);
-    let lock =
-        drive.locks().acquire_for_user(drive, &actor(), owner.file.id, 60).expect("the lock is acquired");
+    let lock = drive.locks().acquire_for_user(&actor(), owner.file.id, 60).expect("the lock is acquired");
     assert!(!is_taken(&world, &member, 1, edit(&owner, &head), &[]), "the file is locked");
-    drive.locks().release(drive, &actor(), &lock.token).expect("the lock is held");
+    drive.locks().release(&actor(), &lock.token).expect("the lock is held");
     assert!(is_taken(&world, &member, 1, edit(&owner, &head), &[]));
     owner.serve(&world, |body, _| body.to_vec());
     wait_for(&world, &head);

@@ -131,7 +131,7 @@ fn locks_of_others_bind_a_batch() {
     let file = world.put(ROOT, "file", b"1");
     let request =
         LockRequest { root: file.id, deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
-    world.drive.locks().acquire(&world.drive, &actor(), request).expect("the file is locked");
+    world.drive.locks().acquire(&actor(), request).expect("the file is locked");
     let deltas = json!([
         { "op": "update", "path": "file", "content": "" },
         { "op": "delete", "path": "file" },

@@ -64,7 +64,7 @@ fn a_file_is_described_as_the_caller_sees_it() {
 
     let request =
         LockRequest { root: folder.id, deep: true, shared: false, owner_xml: String::new(), timeout_s: 60 };
-    world.drive.locks().acquire(&world.drive, &actor(), request).expect("the folder is locked");
+    world.drive.locks().acquire(&actor(), request).expect("the folder is locked");
     let described = read(&world, &vic, "files/Photos%20100%25/%C3%A4.jpg");
     assert_eq!((&described["permissions"], &described["locked_by"]), (&json!(["read"]), &json!("ann")));
     assert_eq!(read(&world, &vic, "files-paginated?path=Photos%20100%25")["items"][0], described);

@@ -44,7 +44,7 @@ fn a_page_leaves_the_lock_of_a_desktop_client_as_it_is() {
     let file = world.put(NodeId::ROOT, "plan", b"1").id;
     let drive = world.team.home();
     let desktop = Actor::new(Door::Api, 0, 0, "ann");
-    drive.locks().acquire_for_user(drive, &desktop, file, 3600).expect("the file is free");
+    drive.locks().acquire_for_user(&desktop, file, 3600).expect("the file is free");
     ok(&world, &ann, "PUT /api/projects/home/locks/plan", Value::Null);
     ok(&world, &ann, "DELETE /api/projects/home/locks/plan", Value::Null);
     world.clock.advance(10 * MINUTE_NS);

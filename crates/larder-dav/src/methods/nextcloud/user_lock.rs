@@ -62,9 +62,9 @@ fn lock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
     let actor = call.actor();
     let taken = match held(&call.service, file) {
         Some(own) if own.spares_user && own.user == actor.user => {
-            drive.locks().refresh(drive, &actor, &own.token, LIFETIME_S)
+            drive.locks().refresh(&actor, &own.token, LIFETIME_S)
         }
-        _ => drive.locks().acquire_for_user(drive, &actor, file.id, LIFETIME_S),
+        _ => drive.locks().acquire_for_user(&actor, file.id, LIFETIME_S),
     };
     let lock = match taken {
         Ok(lock) => lock,
@@ -76,7 +76,7 @@ fn lock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
     };
     if !is_in_tree(drive.catalog(), file.id)? {
         // Another client has deleted the file just before the lock was taken.
-        drive.locks().release(drive, &actor, &lock.token)?;
+        drive.locks().release(&actor, &lock.token)?;
         return Err(Error::not_found(call.head.uri.path()).into());
     }
     Ok(properties(StatusCode::OK, Some(&lock)))
@@ -92,7 +92,7 @@ fn unlock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
         return Ok(properties(StatusCode::LOCKED, Some(&lock)));
     }
     let drive = &call.service.drive;
-    match drive.locks().release(drive, &call.actor(), &lock.token) {
+    match drive.locks().release(&call.actor(), &lock.token) {
         Ok(()) => Ok(properties(StatusCode::OK, None)),
         Err(error) => match error.kind() {
             ErrorKind::Denied => Ok(properties(StatusCode::LOCKED, Some(&lock))),
@@ -105,7 +105,7 @@ fn unlock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
 
 /// Returns the lock on a file; of several shared ones, the first.
 fn held(service: &Service, file: &Node) -> Option<Lock> {
-    service.drive.locks().on(&service.drive, file.id, "", 1).pop()
+    service.drive.locks().on(file.id, "", 1).pop()
 }
 
 /// Returns true if another user has locked a file, for clients of Nextcloud. They then get the permissions of

@@ -12,7 +12,7 @@ pub use states::HeldStates;
 use super::Drive;
 use super::tree::is_concurrent_change;
 use crate::fetch::{self, ChunkSource, Chunks, Fetch, MissingChunks, ReadContext};
-use crate::{LocalState, retry_on_conflict};
+use crate::{DriveParts, LocalState, retry_on_conflict};
 use larder_core::{
     ChunkId, Head, KeepHeld, LazyManifest, Node, NodeId, PageWalk, Result, chunker, existing, stop,
 };
@@ -39,7 +39,7 @@ impl Drive {
     /// Errors from the index, and from starting threads.
     pub fn fetch_held_from(&self, source: Arc<dyn ChunkSource>, cache: &Arc<HeldCache>) -> Result<()> {
         if self.fetch.get().is_none() {
-            let parts = self.components.with_chunks(|chunks| cache.over(chunks));
+            let parts = DriveParts { chunks: cache.over(self.parts.chunks.clone()), ..self.parts.clone() };
             let settings = fetch::FetchSettings { deadline: DEADLINE, pause_holds_readers: false };
             // If another thread was faster, dropping this fetch ends its threads.
             drop(self.fetch.set(Fetch::start_from(source, &parts, settings)?));

@@ -109,7 +109,7 @@ fn act(f: Fixture, model: &mut Model, act: Act, number: usize) -> Fixture {
         }
         Act::Release { lock } if !model.locks.is_empty() => {
             let (lock, _) = model.locks.remove(lock % model.locks.len());
-            f.drive.locks().release(&f.drive, &actor(&lock.user), &lock.token).expect("lock was released");
+            f.drive.locks().release(&actor(&lock.user), &lock.token).expect("lock was released");
         }
         Act::Move { node, to, carries } => {
             let node = pick(node);
@@ -172,7 +172,7 @@ proptest! {
             for node in &model.nodes {
                 for (carries, deep) in [(false, false), (false, true), (true, false), (true, true)] {
                     let by = model.carrier(carries);
-                    let may = f.drive.locks().check(&f.drive, &by, *node, deep).is_ok();
+                    let may = f.drive.locks().check(&by, *node, deep).is_ok();
                     prop_assert_eq!(may, model.may(&f, &by, *node, deep), "{} {} {}", node, carries, deep);
                 }
             }

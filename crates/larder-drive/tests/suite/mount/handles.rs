@@ -135,13 +135,9 @@ fn a_writer_and_a_lock_exclude_each_other() {
             }
         });
         for _ in 0..3000 {
-            if let Ok(lock) = world.drive.locks().acquire(&world.drive, &world.dav, lock.clone()) {
+            if let Ok(lock) = world.drive.locks().acquire(&world.dav, lock.clone()) {
                 assert!(alone());
-                world
-                    .drive
-                    .locks()
-                    .release(&world.drive, &world.dav, &lock.token)
-                    .expect("the handle is released");
+                world.drive.locks().release(&world.dav, &lock.token).expect("the handle is released");
             }
         }
     });
