@@ -11,6 +11,7 @@ mod tidy {
     pub mod names;
     pub mod pages;
     pub mod source;
+    pub mod types;
     pub mod words;
 }
 
@@ -172,6 +173,11 @@ fn names_of_tests_and_other_functions_are_short() {
 #[test]
 fn types_are_named_after_things() {
     fail_on(product().iter().flat_map(tidy::names::vague).collect());
+}
+
+#[test]
+fn few_files_extend_a_type() {
+    fail_on(tidy::types::too_wide(&product()));
 }
 
 #[test]
