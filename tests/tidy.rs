@@ -11,6 +11,7 @@ mod tidy {
     pub mod names;
     pub mod pages;
     pub mod source;
+    pub mod types;
     pub mod words;
 }
 
@@ -30,7 +31,7 @@ const FN_NAME_MAX: usize = 60;
 const FOLDER_FILES_MAX: usize = 20;
 
 /// Ranks of the crates. A crate may use only crates of lower ranks.
-const RANKS: [(&str, u8); 15] = [
+const RANKS: [(&str, u8); 16] = [
     ("larder-core", 0),
     ("larder-gate", 1),
     ("larder-policy", 1),
@@ -45,8 +46,9 @@ const RANKS: [(&str, u8); 15] = [
     ("larder-dav", 4),
     ("larder-api", 4),
     ("larder-web", 4),
+    ("larder-http", 5),
     // Above all others, so that they can depend on it for their tests only.
-    ("larder-testkit", 5),
+    ("larder-testkit", 6),
 ];
 
 /// The list of banned phrases, which cannot follow its own rule.
@@ -171,6 +173,11 @@ fn names_of_tests_and_other_functions_are_short() {
 #[test]
 fn types_are_named_after_things() {
     fail_on(product().iter().flat_map(tidy::names::vague).collect());
+}
+
+#[test]
+fn few_files_extend_a_type() {
+    fail_on(tidy::types::too_wide(&product()));
 }
 
 #[test]

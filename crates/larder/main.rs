@@ -5,9 +5,7 @@
 //!
 //! See `docs/design/program.md`.
 
-mod accept;
 mod actor;
-mod bandwidth;
 mod cli;
 mod clock;
 mod config;
@@ -15,7 +13,6 @@ mod control;
 mod daemon;
 mod drive;
 mod health;
-mod http;
 mod metrics;
 mod random;
 mod remote;

@@ -2,32 +2,32 @@
 
 use super::{process, sd_notify};
 use crate::actor;
-use crate::bandwidth::limit_table::LimitTable;
-use crate::bandwidth::limiter::Limiter;
-use crate::bandwidth::user_limits::user_limiter;
 use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
 use crate::health::Health;
-use crate::http::auth::basic::Auth;
-use crate::http::auth::rates::RequestRates;
-use crate::http::browser::{Hosts, RequestGuard};
-use crate::http::counts::HttpCounts;
-use crate::http::dav_projects::DavProjects;
-use crate::http::invite_page::{self, InvitePages};
-use crate::http::nextcloud::{self, NextcloudPages};
-use crate::http::openid;
-use crate::http::openid::provider::Provider;
-use crate::http::pages::{self, PagesState};
-use crate::http::router::Web;
-use crate::http::shares::Shares;
-use crate::http::tls::acme::{self, Renewal};
-use crate::http::tls::{CertificateSource, Tls, self_signed};
 use crate::metrics::Metrics;
 use axum::Router;
 use larder_api::{Api, ApiSettings, HealthSource};
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::DavService;
 use larder_gate::MemoryBudget;
+use larder_http::auth::basic::Auth;
+use larder_http::auth::rates::RequestRates;
+use larder_http::bandwidth::limit_table::LimitTable;
+use larder_http::bandwidth::limiter::Limiter;
+use larder_http::bandwidth::user_limits::user_limiter;
+use larder_http::browser::{Hosts, RequestGuard};
+use larder_http::counts::HttpCounts;
+use larder_http::dav_projects::DavProjects;
+use larder_http::invite_page::{self, InvitePages};
+use larder_http::nextcloud::{self, NextcloudPages};
+use larder_http::openid;
+use larder_http::openid::provider::Provider;
+use larder_http::pages::{self, PagesState};
+use larder_http::router::Web;
+use larder_http::shares::Shares;
+use larder_http::tls::acme::{self, Renewal};
+use larder_http::tls::{CertificateSource, Tls, self_signed};
 use larder_team::{Team, TeamSettings};
 use larder_thumbnails::{ThumbnailCipher, Thumbnails};
 use std::io;
@@ -101,7 +101,7 @@ impl HttpServer {
         let settings =
             TeamSettings { uploads: http.uploads, public_url, provider, ..TeamSettings::default() };
         let team = metrics.opened.team_with(settings)?;
-        let password = team.ensure_admin(admin_password)?;
+        let password = team.accounts().ensure_admin(admin_password)?;
         let all = LimitTable::saved(drive.catalog())?;
         let saved = all.without_gone(&team)?;
         saved.save(drive, &all, Vec::new())?;
@@ -110,8 +110,8 @@ impl HttpServer {
         let counts = Arc::<HttpCounts>::default();
         let metrics = Arc::new(Metrics { http: Some((counts.clone(), limiter.top().clone())), ..metrics });
         let (uid, gid) = actor::ids();
-        let auth = Arc::new(Auth::new(team.clone()));
         let random = crate::random::fill;
+        let auth = Arc::new(Auth::new(team.clone(), random));
         // Both services share the budget, because request bodies use the same memory.
         let budget = MemoryBudget::default();
         let dav = larder_dav::DavSettings {
@@ -211,7 +211,8 @@ pub fn certificate(http: &ServerSettings, data: &Path) -> Result<Option<Tls>> {
 /// Returns what renews the certificate `tls` of a server, if an authority signs it.
 fn renewal(http: &ServerSettings, tls: Option<&Arc<Tls>>, data: &Path) -> Option<Renewal> {
     let Some(CertificateSource::Acme(settings)) = &http.certificate else { return None };
-    Some(Renewal { settings: settings.clone(), tls: tls?.clone(), data: data.to_owned() })
+    let jitter = crate::random::jitter;
+    Some(Renewal { settings: settings.clone(), tls: tls?.clone(), data: data.to_owned(), jitter })
 }
 
 /// Returns all names and addresses that a server knows of itself.

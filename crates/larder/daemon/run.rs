@@ -14,11 +14,11 @@ use crate::control::protocol::Unsent;
 use crate::control::{client, history, server};
 use crate::drive::mounts::{Mounts, make_mount_point, mount_again, warn_of_abandoned};
 use crate::drive::open_drive::OpenDrive;
-use crate::http::listener::HttpListener;
-use crate::http::tls::{CertificateSource, Tls};
 use crate::metrics::Metrics;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::{Stoppable, Worker};
+use larder_http::listener::HttpListener;
+use larder_http::tls::{CertificateSource, Tls};
 use larder_sync::PublishSettings;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
@@ -116,7 +116,7 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
     let (http_server, metrics) = match plan.http.as_ref().zip(socket) {
         Some((http, socket)) => {
             let mut http_server = HttpServer::open(http, socket, metrics, plan.admin_password)?;
-            opened.team()?.note_settings(&recorded(&plan.store, http));
+            opened.team()?.audit().note_settings(&recorded(&plan.store, http));
             ready.password = http_server.password.take();
             ready.url = Some(http_server.url.clone());
             ready.is_local_only = http.listen.ip().is_loopback();

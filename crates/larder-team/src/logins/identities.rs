@@ -6,6 +6,7 @@
 //!
 //! See `docs/decisions/0270-a-provider-can-stand-for-the-password.md`.
 
+use super::LogIns;
 use super::sessions::SessionStart;
 use crate::accounts::{about_home, new_account};
 use crate::callers::{AccountStamp, Caller, Proof};
@@ -14,7 +15,7 @@ use crate::records::{
     Account, AccountState, BrowserSession, LinkedIdentity, Precondition, RecordChanges, RequestClient,
     ServerRole, Token, Versioned,
 };
-use crate::{Team, retry};
+use crate::retry;
 use larder_core::{Error, Result};
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ impl ConfirmedIdentity {
     }
 }
 
-impl Team {
+impl LogIns {
     /// Begins a session of the user to whom an identity is linked. Returns it with the secret of its cookie,
     /// which is not stored, or `None` if the identity has no user.
     ///
@@ -89,11 +90,11 @@ impl Team {
     pub fn link_identity(&self, by: &Caller, identity: &ConfirmedIdentity) -> Result<()> {
         by.must_send_password()?;
         retry(|| {
-            let account = self.user(&by.user)?;
+            let account = self.records.user(&by.user)?;
             by.check_account(&account.record)?;
             match self.user_with(identity)? {
                 None => self.add_identity(by, account, identity),
-                Some(other) if other.record.name == by.user => self.settle(),
+                Some(other) if other.record.name == by.user => self.records.settle(),
                 Some(_) => Err(is_taken()),
             }
         })
@@ -107,7 +108,7 @@ impl Team {
     pub fn unlink_identity(&self, by: &Caller, id: &str) -> Result<()> {
         by.must_send_password()?;
         retry(|| {
-            let Versioned { version, record: mut account } = self.user(&by.user)?;
+            let Versioned { version, record: mut account } = self.records.user(&by.user)?;
             by.check_account(&account)?;
             if account.identities.iter().all(|linked| linked.id != id) {
                 return Err(Error::not_found(format!("there is no linked log-in {id}")));
@@ -128,7 +129,7 @@ impl Team {
     /// catalog.
     pub fn sign_up_with(&self, identity: &ConfirmedIdentity, name: &str) -> Result<()> {
         retry(|| {
-            self.check_chosen_name(name)?;
+            self.accounts.check_chosen_name(name)?;
             if self.user_with(identity)?.is_some() {
                 return Err(is_taken());
             }
@@ -138,7 +139,7 @@ impl Team {
                 ..new_account(name, ServerRole::User, hash_of_none(self.random))
             };
             let mut changes = RecordChanges::default();
-            self.admit(&mut changes, &account, None)?;
+            self.accounts.admit(&mut changes, &account, None)?;
             changes.note(about_home(&identity.caller(&account), "user-added", name));
             self.records.commit(changes)
         })

@@ -7,18 +7,16 @@
 //!
 //! See `docs/decisions/0201-sessions-of-browsers.md`.
 
-use crate::access::PRESENCE;
-use crate::callers::{Caller, Proof};
+use super::LogIns;
+use crate::callers::{Caller, PRESENCE, Proof};
 use crate::records::{
     BrowserSession, LastUse, Precondition, RecordChanges, Scopes, Stored, Token, UnknownFields, Versioned,
 };
-use crate::{DAY_NS, Team, retry};
+use crate::retry;
 use larder_core::{Error, Result, Timestamp};
 use larder_store::Durability;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
 
-/// How long a session lasts without use.
-const UNUSED_NS: i64 = 30 * DAY_NS;
 /// The most sessions of a user. A further one ends the oldest. Users who log in several times at once may
 /// have a few more.
 const SESSIONS_MAX: usize = 50;
@@ -45,7 +43,7 @@ pub(super) struct SessionStart {
     pub(super) is_brief: bool,
 }
 
-impl Team {
+impl LogIns {
     /// Begins a session of a caller who sent the password. Returns it with the secret of its cookie, which is
     /// not stored. The secret is always new, which prevents session fixation.
     ///
@@ -60,7 +58,7 @@ impl Team {
     /// Does the same for a session that ends after [`PRESENCE`], even if it is used.
     ///
     /// # Errors
-    /// Same as [`Team::begin_session`].
+    /// Same as [`LogIns::begin_session`].
     pub fn begin_brief_session(&self, by: &Caller) -> Result<(BrowserSession, String)> {
         by.must_send_password()?;
         self.open_session(by, &SessionStart { is_brief: true, ..SessionStart::default() })
@@ -73,7 +71,7 @@ impl Team {
     pub(super) fn open_session(&self, by: &Caller, start: &SessionStart) -> Result<(BrowserSession, String)> {
         let is_brief = start.is_brief;
         retry(|| {
-            let account = self.user(&by.user)?.record;
+            let account = self.records.user(&by.user)?.record;
             by.check_account(&account)?;
             let (secret, key) = Token::secret(self.random);
             let session = BrowserSession {
@@ -85,7 +83,7 @@ impl Team {
                 passkey: start.passkey.clone(),
                 is_from_link: start.link.is_some(),
                 made: self.clock.now(),
-                until: if is_brief { self.end_of_presence() } else { self.end_without_use() },
+                until: if is_brief { self.end_of_presence() } else { self.callers.end_without_use() },
                 is_brief,
                 other: UnknownFields::new(),
             };
@@ -110,8 +108,8 @@ impl Team {
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub fn session_caller(&self, secret: &str) -> Result<Option<Caller>> {
         let Some(key) = Token::key_of(secret) else { return Ok(None) };
-        let Some(session) = self.live_session(&key)? else { return Ok(None) };
-        let Some(identity) = self.identity(&session.user)? else { return Ok(None) };
+        let Some(session) = self.callers.live_session(&key)? else { return Ok(None) };
+        let Some(identity) = self.callers.identity(&session.user)? else { return Ok(None) };
         Ok(Some(Caller {
             user: session.user.clone(),
             server_role: identity.server_role,
@@ -122,28 +120,13 @@ impl Team {
         }))
     }
 
-    /// Returns the session with this key, unless it has ended.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn live_session(&self, key: &[u8]) -> Result<Option<BrowserSession>> {
-        let version = self.records.access_version();
-        let found: Option<BrowserSession> = self.live_sessions.find(key, version, |key| {
-            let found: Option<Versioned<BrowserSession>> = self.records.find(key)?;
-            let Some(Versioned { record: session, .. }) = found else { return Ok(None) };
-            let account = self.account(&session.user)?;
-            Ok(account.filter(|account| session.belongs_to(&account.record)).map(|_| session))
-        })?;
-        Ok(found.filter(|session| self.latest_now() < session.until))
-    }
-
     /// Returns the sessions of the caller's user, the oldest first.
     ///
     /// # Errors
     /// `NotFound` for an unknown user; `Corrupt` for a damaged record; errors of the catalog.
     pub fn sessions(&self, by: &Caller) -> Result<Vec<ListedSession>> {
-        let account = self.user(&by.user)?.record;
-        let now = self.latest_now();
+        let account = self.records.user(&by.user)?.record;
+        let now = self.records.latest_now();
         let own = self.own_sessions(&by.user)?.into_iter();
         let live = own.filter(|session| session.belongs_to(&account) && now < session.until);
         let listed = live.map(|session| {
@@ -202,35 +185,9 @@ impl Team {
         })
     }
 
-    /// Records the last use of a session, and extends its lifetime.
-    ///
-    /// # Errors
-    /// `Conflict` if it ends meanwhile; errors of the catalog.
-    pub(crate) fn store_session_use(&self, last: &LastUse) -> Result<()> {
-        let Some(kept): Option<Versioned<BrowserSession>> = self.records.find(&last.key)? else {
-            return Ok(());
-        };
-        let mut changes = RecordChanges::default();
-        let until = self.end_without_use();
-        // Each write of this record invalidates the access cache, so it happens at most once a day. A session
-        // that began while the clock was ahead gets an earlier end.
-        if kept.record.is_brief || until.0.abs_diff(kept.record.until.0) < DAY_NS.unsigned_abs() {
-            changes.expect(&kept);
-        } else {
-            changes.put(&BrowserSession { until, ..kept.record }, Precondition::Version(kept.version));
-        }
-        changes.put(last, Precondition::Any);
-        self.records.apply(changes, Durability::Process)
-    }
-
     /// Returns when a brief session ends that begins now.
     fn end_of_presence(&self) -> Timestamp {
-        Timestamp(self.latest_now().0.saturating_add(PRESENCE.as_nanos() as i64))
-    }
-
-    /// Returns when a session ends that is used now, and never again.
-    fn end_without_use(&self) -> Timestamp {
-        Timestamp(self.latest_now().0.saturating_add(UNUSED_NS))
+        Timestamp(self.records.latest_now().0.saturating_add(PRESENCE.as_nanos() as i64))
     }
 
     /// Returns the sessions of `user`, the oldest first, also those that have ended.

@@ -131,7 +131,7 @@ fn locks_of_others_bind_a_batch() {
     let file = world.put(ROOT, "file", b"1");
     let request =
         LockRequest { root: file.id, deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
-    world.drive.locks().acquire(&world.drive, &actor(), request).expect("the file is locked");
+    world.drive.locks().acquire(&actor(), request).expect("the file is locked");
     let deltas = json!([
         { "op": "update", "path": "file", "content": "" },
         { "op": "delete", "path": "file" },
@@ -172,7 +172,7 @@ fn an_interrupted_batch_goes_on_where_it_was() {
     let body = json!({ "deltas": deltas }).to_string();
     let request = RequestName { user: "ann", method: "POST", path: UPDATE, key: KEY.1 };
     let request = RepeatableRequest::new(request, body.as_bytes());
-    let begun = world.team.begin_steps(&request).expect("the request begins");
+    let begun = world.team.repeats().begin_steps(&request).expect("the request begins");
     let MultiStepRequest::Open(ids) = begun else { panic!("it is the first one") };
     let killed = Actor { op_id: Some(ids.id(1)), ..actor() };
     let ops = vec![Op::Unlink { parent: ROOT, name: name("x"), what: Unlink::File }];

@@ -1,0 +1,213 @@
+//! Finds out which client sent a request that may have passed through trusted reverse proxies.
+//!
+//! Clients can write the headers themselves, so they count only if the request comes from such a proxy. In a
+//! list of addresses, the last one that does not belong to a trusted proxy is the client. The client may have
+//! invented everything before it.
+//!
+//! - `forwarded` reads the headers of proxies.
+//! - `public_url` is the URL under which people reach the server, and `base_path` the path in it.
+//! - `inner_urls` removes that path from the URLs of requests.
+//! - `request_client` names requests and their clients, for the audit log.
+
+pub(crate) mod base_path;
+pub(crate) mod forwarded;
+pub(crate) mod inner_urls;
+pub mod public_url;
+pub(crate) mod request_client;
+
+use http::header::{self, HeaderMap, HeaderName};
+use larder_core::{Error, Result};
+use std::fmt;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+/// Headers that proxies add. A request with one of them does not come directly from a program on this
+/// machine.
+const ADDED_BY_PROXIES: [HeaderName; 4] = [
+    HeaderName::from_static("x-forwarded-for"),
+    header::FORWARDED,
+    HeaderName::from_static("x-real-ip"),
+    header::VIA,
+];
+
+/// A network: addresses with a common prefix, such as 10.0.0.0/8.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Network {
+    address: IpAddr,
+    bits: u32,
+}
+
+impl Network {
+    fn contains(&self, address: IpAddr) -> bool {
+        match (self.address, address.to_canonical()) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                own.to_bits().checked_shr(32 - self.bits) == other.to_bits().checked_shr(32 - self.bits)
+            }
+            (IpAddr::V6(own), IpAddr::V6(other)) => {
+                own.to_bits().checked_shr(128 - self.bits) == other.to_bits().checked_shr(128 - self.bits)
+            }
+            _ => false,
+        }
+    }
+}
+
+impl FromStr for Network {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let wrong = || {
+            Error::invalid(format!("invalid address or network {text:?}: expected 127.0.0.1 or 10.0.0.0/8"))
+        };
+        let (address, bits) =
+            text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
+        let address = address.trim().parse::<IpAddr>().map_err(|_| wrong())?.to_canonical();
+        let most = if address.is_ipv4() { 32 } else { 128 };
+        let bits = bits.map_or(Ok(most), |bits| bits.trim().parse().map_err(|_| wrong()))?;
+        if bits > most {
+            return Err(wrong());
+        }
+        Ok(Self { address, bits })
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.address, self.bits)
+    }
+}
+
+/// The trusted proxies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Proxies(Vec<Network>);
+
+/// The client that sent a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Client {
+    /// Address of the client, as far as it can be trusted.
+    pub address: IpAddr,
+    /// Number of trusted proxies that the request came through.
+    pub proxies: usize,
+    /// True if the request came from this machine, and not through a proxy.
+    pub is_local: bool,
+}
+
+impl Proxies {
+    /// Trusts all addresses in `networks`.
+    pub fn new(networks: Vec<Network>) -> Self {
+        Self(networks)
+    }
+
+    /// Returns true if `peer` is a trusted proxy.
+    pub(crate) fn contain(&self, peer: IpAddr) -> bool {
+        self.0.iter().any(|network| network.contains(peer))
+    }
+
+    /// Returns the client of a request with these headers on a connection from `peer`.
+    pub(crate) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> Client {
+        let peer = peer.to_canonical();
+        if !self.contain(peer) {
+            let is_forwarded = || ADDED_BY_PROXIES.iter().any(|name| headers.contains_key(name));
+            let is_local = peer.is_loopback() && !is_forwarded();
+            return Client { address: peer, proxies: 0, is_local };
+        }
+        // If the list contains trusted proxies only, the first of them sent the request itself.
+        let mut client = Client { address: peer, proxies: 1, is_local: false };
+        for (index, address) in forwarded::addresses(headers).enumerate() {
+            client = Client { address, proxies: index + 1, is_local: false };
+            if !self.contain(address) {
+                break;
+            }
+        }
+        client
+    }
+}
+
+impl Client {
+    /// Returns true if the request came through a trusted proxy.
+    pub(crate) fn is_proxied(&self) -> bool {
+        self.proxies > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxies(networks: &[&str]) -> Proxies {
+        Proxies::new(networks.iter().map(|text| text.parse().expect(text)).collect())
+    }
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().expect(text)
+    }
+
+    fn headers(all: &[(&'static str, &str)]) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for (name, value) in all {
+            headers.append(
+                http::HeaderName::from_static(name),
+                value.parse().expect("the header value is valid"),
+            );
+        }
+        headers
+    }
+
+    #[test]
+    fn networks_hold_their_addresses() {
+        for (network, inside, outside) in [
+            ("10.0.0.0/8", "10.255.0.1", "11.0.0.1"),
+            ("127.0.0.1", "127.0.0.1", "127.0.0.2"),
+            ("0.0.0.0/0", "203.0.113.9", "::1"),
+            ("fd00::/8", "fdff::1", "fe00::1"),
+            ("::/0", "2001:db8::1", "127.0.0.1"),
+            ("192.168.4.7/24", "192.168.4.200", "192.168.5.7"),
+        ] {
+            let network: Network = network.parse().expect(network);
+            assert!(network.contains(ip(inside)) && !network.contains(ip(outside)), "{network}");
+        }
+        assert!(
+            proxies(&["10.0.0.0/8"]).contain(ip("::ffff:10.1.2.3")),
+            "IPv4 addresses in IPv6 form are recognized"
+        );
+        for wrong in ["", "proxy.example", "10.0.0.0/33", "fd00::/129", "10.0.0.0/x"] {
+            assert!(wrong.parse::<Network>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn headers_count_from_trusted_proxies_only() {
+        let own = proxies(&["127.0.0.1", "10.0.0.0/8"]);
+        let from = |peer, all: &[(&'static str, &str)]| own.client(ip(peer), &headers(all));
+        let stranger = from("203.0.113.9", &[("x-forwarded-for", "127.0.0.1")]);
+        assert_eq!(stranger.address, ip("203.0.113.9"));
+        assert!(!stranger.is_proxied() && !stranger.is_local);
+        for (forwarded_for, client) in [
+            ("198.51.100.7", "198.51.100.7"),
+            ("127.0.0.1, 198.51.100.7", "198.51.100.7"),
+            ("192.0.2.1, 198.51.100.7, 10.0.0.3", "198.51.100.7"),
+            ("198.51.100.7:4711", "198.51.100.7"),
+            ("nonsense", "127.0.0.1"),
+            ("198.51.100.7, nonsense", "127.0.0.1"),
+        ] {
+            assert_eq!(
+                from("127.0.0.1", &[("x-forwarded-for", forwarded_for)]).address,
+                ip(client),
+                "{forwarded_for}"
+            );
+        }
+        let two = [("x-forwarded-for", "192.0.2.1"), ("x-forwarded-for", "198.51.100.7")];
+        assert_eq!(from("10.0.0.1", &two).address, ip("198.51.100.7"), "repeated headers form one list");
+        let standard = [("forwarded", "for=192.0.2.60;proto=http, For=\"[2001:db8::17]:4711\"")];
+        assert_eq!(from("10.0.0.1", &standard).address, ip("2001:db8::17"));
+    }
+
+    #[test]
+    fn a_request_is_local_only_without_signs_of_a_proxy() {
+        let none = Proxies::default();
+        assert!(none.client(ip("127.0.0.1"), &headers(&[])).is_local);
+        assert!(none.client(ip("::1"), &headers(&[])).is_local);
+        assert!(!none.client(ip("127.0.0.1"), &headers(&[("x-forwarded-for", "127.0.0.1")])).is_local);
+        assert!(!none.client(ip("10.0.0.1"), &headers(&[])).is_local);
+        assert!(!proxies(&["127.0.0.1"]).client(ip("127.0.0.1"), &headers(&[])).is_local);
+    }
+}
