@@ -67,8 +67,8 @@ pub use keyed_locks::{KeyedLock, KeyedLocks};
 pub use larder_policy::rules::Placement;
 pub use locks::{Lock, LockRequest, Locks, OWNER_MAX_BYTES as LOCK_OWNER_MAX_BYTES};
 pub use mount::{
-    AccessTimes, Allocate, FileOffset, Handle, Inode, InodeTarget, Inodes, MakeKind, Mount, NewMode,
-    OpenFlags, PartialRead, RenameFlags, Seek, StartedRead, Xattr,
+    Allocate, FileOffset, Handle, Inode, InodeTarget, Inodes, MakeKind, Mount, NewMode, OpenFlags,
+    PartialRead, RenameFlags, Seek, StartedRead, Xattr,
 };
 pub use reach::{is_in_tree, is_purged, is_within};
 pub use seen_node::SeenNode;

@@ -207,13 +207,13 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         size: u32,
-        flags: OpenFlags,
+        _: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let reading = self.0.reading(ino);
         let op = self.0.operation(Op::Read, ino, req);
-        let read = ReadRequest { at: Handle(fh.0).at(offset), len: size as usize, flags: flags.0 };
+        let read = ReadRequest { at: Handle(fh.0).at(offset), len: size as usize };
         self.0.read(op, read, move |pieces| {
             reply.send(pieces);
             drop(reading);
@@ -260,9 +260,9 @@ impl Filesystem for Adapter {
         self.0.reply_quickly(op, reply, quick, move |view| view.release(ino.0, fh.0));
     }
 
-    fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
+    fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
         let op = self.0.operation(Op::Fsync, ino, req);
-        self.0.reply(op, reply, move |view| view.fsync(fh.0, datasync));
+        self.0.reply(op, reply, move |view| view.fsync(fh.0));
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {

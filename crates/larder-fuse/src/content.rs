@@ -8,7 +8,7 @@ use crate::view::View;
 use fuser::{Errno, FileAttr, FopenFlags, WriteFlags};
 use larder_core::NodeId;
 use larder_drive::fetch::ReadContext;
-use larder_drive::{AccessTimes, Allocate, FileOffset, Handle, Inode, Mount, NewMode, OpenFlags, Seek};
+use larder_drive::{Allocate, FileOffset, Handle, Inode, Mount, NewMode, OpenFlags, Seek};
 
 /// The most bytes that one copy_file_range copies. Its reply has 32 bits; callers continue after a short
 /// copy.
@@ -19,8 +19,6 @@ pub(crate) struct ReadRequest {
     pub(crate) at: FileOffset,
     /// The most bytes to return.
     pub(crate) len: usize,
-    /// The current flags of the handle, which fcntl(2) may have changed.
-    pub(crate) flags: i32,
 }
 
 /// The arguments of a write, except for the bytes.
@@ -78,10 +76,6 @@ impl View {
     /// that hold them.
     fn open_flags(&self, id: NodeId, flags: OpenFlags) -> FopenFlags {
         let mut answer = FopenFlags::FOPEN_KEEP_CACHE;
-        if self.mount.access_times() == AccessTimes::Strict {
-            // Reads of cached pages are not reported.
-            answer = FopenFlags::empty();
-        }
         if self.is_stale(id) {
             self.invalidator.expire_attributes(id);
             answer |= FopenFlags::FOPEN_DIRECT_IO;
@@ -169,7 +163,7 @@ impl View {
             self.mount.write(handle, offset, data)?
         };
         if request.is_synchronous() {
-            self.mount.fsync(handle, true)?;
+            self.mount.fsync(handle)?;
         }
         Ok(u32::try_from(written).expect("a request holds less than 4 GiB"))
     }
@@ -193,8 +187,8 @@ impl View {
         self.running_executables.closed(handle);
     }
 
-    pub(crate) fn fsync(&self, handle: u64, data_only: bool) -> FuseResult<()> {
-        Ok(self.mount.fsync(Handle(handle), data_only)?)
+    pub(crate) fn fsync(&self, handle: u64) -> FuseResult<()> {
+        Ok(self.mount.fsync(Handle(handle))?)
     }
 
     pub(crate) fn fsync_folder(&self, id: u64) -> FuseResult<()> {

@@ -37,7 +37,7 @@ pub use mounted::{FuseMount, serve_passed, spawn};
 pub use requests::{OperationCounts, Requests};
 
 use larder_core::{Node, NodeId};
-use larder_drive::{AccessTimes, Drive};
+use larder_drive::Drive;
 use mount::{attach, mount_stack};
 use std::sync::Arc;
 
@@ -85,9 +85,6 @@ pub struct FuseOptions {
     pub again: bool,
     /// Each write is durable before it returns.
     pub sync: bool,
-    /// The condition under which a read sets the access time of a file. Reads never do if the mount is
-    /// read-only.
-    pub access_times: AccessTimes,
     /// Starts this program once more as a standby process. It answers `df` while this process is stopped, and
     /// keeps the mount in place if this process dies. Only for a program that calls [`standby()`] first.
     pub standby: bool,
@@ -124,7 +121,6 @@ impl Default for FuseOptions {
             nonempty: false,
             again: false,
             sync: false,
-            access_times: AccessTimes::default(),
             standby: false,
             command: None,
             threads: THREADS,
@@ -133,8 +129,7 @@ impl Default for FuseOptions {
     }
 }
 
-/// Changes the options of an existing mount, except `allow_other` and `sync`. Requires root. The process that
-/// serves the mount does not notice: it also needs [`FuseMount::set_options`].
+/// Changes the options of an existing mount, except `allow_other` and `sync`. Requires root.
 ///
 /// # Errors
 /// `Denied` without root, or if this user did not mount `options.source` there; `Locked` if the mount becomes

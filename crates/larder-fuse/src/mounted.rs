@@ -16,7 +16,7 @@ use crate::owners::Owners;
 use crate::threads::request_readers::RequestReaders;
 use crate::view::View;
 use larder_core::{Error, Result};
-use larder_drive::{AccessTimes, CommitEvent, Drive, Subscription};
+use larder_drive::{CommitEvent, Drive, Subscription};
 use larder_store::Catalog;
 use parking_lot::{Condvar, Mutex};
 use std::os::fd::OwnedFd;
@@ -122,7 +122,6 @@ fn serve(
     mountpoint: PathBuf,
     options: &FuseOptions,
 ) -> Result<FuseMount> {
-    view.set_options(options);
     let Attached { connection, bare } = attached;
     let failed = |e| Error::io(format!("serve the mount at {}", mountpoint.display()), e);
     let mut config = fuser::Config::default();
@@ -238,11 +237,6 @@ fn probe_locks(view: &Arc<View>, device: DeviceNumber) {
 }
 
 impl View {
-    fn set_options(&self, options: &FuseOptions) {
-        let never = options.read_only.then_some(AccessTimes::Never);
-        self.mount.set_access_times(never.unwrap_or(options.access_times));
-    }
-
     /// Makes the threads return after the mount has ended.
     fn end(&self) {
         self.invalidator.end();
@@ -315,11 +309,6 @@ impl FuseMount {
     /// after `limit`.
     pub fn settle(&self, limit: Duration) -> bool {
         self.view.invalidator.settle(limit)
-    }
-
-    /// Adopts the options that [`crate::remount`] gives to this mount.
-    pub fn set_options(&self, options: &FuseOptions) {
-        self.view.set_options(options);
     }
 
     /// Commits everything written so far.

@@ -261,9 +261,8 @@ impl Dispatcher {
         request: ReadRequest,
         reply: impl FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static,
     ) {
-        let ReadRequest { at: FileOffset { handle, offset }, len, flags } = request;
-        let mut context = op.context();
-        context.keeps_access_time = flags & libc::O_NOATIME != 0;
+        let ReadRequest { at: FileOffset { handle, offset }, len } = request;
+        let context = op.context();
         match op.begin(|| self.view.mount.start_read(handle, offset, len, context).map_err(errno::of_read)) {
             Ok(StartedRead::Done(pieces)) => reply(op.run(|| Ok(pieces))),
             Ok(StartedRead::Partial(read)) => {

@@ -187,8 +187,8 @@ pub struct ProviderOptions {
 /// Options of a mount.
 #[derive(Args, Debug, Clone, Default)]
 pub struct MountOptions {
-    /// Mount options as in mount(8): ro, allow_other, noexec, suid, dev, sync, noatime, strictatime,
-    /// nonempty, default_permissions, allow_idmap; remount changes those of an existing mount
+    /// Mount options as in mount(8): ro, allow_other, noexec, suid, dev, sync, nonempty,
+    /// default_permissions, allow_idmap; remount changes those of an existing mount
     #[arg(short = 'o', long = "options", value_name = "OPTIONS", value_delimiter = ',')]
     pub options: Vec<String>,
 }

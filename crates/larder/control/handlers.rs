@@ -215,8 +215,8 @@ impl Operator {
     }
 
     fn remount(&self, dir: PathBuf, options: &[String]) -> Result<MountPoint> {
-        let options = self.opened.checked_options(self.opened.data(), options)?;
-        let is_there = self.mounts().is_some_and(|mounts| mounts.set_options(&dir, &options));
+        self.opened.checked_options(self.opened.data(), options)?;
+        let is_there = self.mounts().is_some_and(|mounts| mounts.is_at(&dir));
         if is_there { Ok(MountPoint { dir }) } else { Err(no_mount(&dir)) }
     }
 

@@ -130,7 +130,7 @@ pub enum ControlRequest {
         /// Policies that the user gave.
         ways: MountPolicy,
     },
-    /// Adopt the new options of a mount of this process.
+    /// Check the new options of a mount of this process.
     Remount {
         #[serde(with = "json_path")]
         dir: PathBuf,

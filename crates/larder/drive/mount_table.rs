@@ -36,21 +36,8 @@ impl MountEntry {
     /// requested.
     pub fn options_again(&self) -> Vec<String> {
         let has = |word: &&str| self.options.iter().any(|option| option == word);
-        let words = [
-            "ro",
-            "rw",
-            "nosuid",
-            "nodev",
-            "noexec",
-            "sync",
-            "allow_other",
-            "default_permissions",
-            "noatime",
-        ];
-        let kept = words.into_iter().filter(has);
-        // The kernel does not list this one, but the two others that it could be.
-        let is_strict = !has(&"noatime") && !has(&"relatime");
-        kept.chain(is_strict.then_some("strictatime")).map(str::to_owned).collect()
+        let words = ["ro", "rw", "nosuid", "nodev", "noexec", "sync", "allow_other", "default_permissions"];
+        words.into_iter().filter(has).map(str::to_owned).collect()
     }
 
     /// Returns the user who made the mount.
@@ -216,16 +203,9 @@ mod tests {
     #[test]
     fn a_remount_never_gets_suid_or_dev() {
         let table = b"/data /mnt fuse.larder ro,nosuid,nodev,noexec,relatime,user_id=0,allow_other 0 0\n\
-                      /data /open fuse.larder rw,relatime,user_id=0 0 0\n\
-                      /data /strict fuse.larder rw,user_id=0 0 0\n\
-                      /data /quiet fuse.larder rw,noatime,user_id=0 0 0\n";
+                      /data /open fuse.larder rw,noatime,user_id=0 0 0\n";
         let again: Vec<Vec<String>> = parse(table).iter().map(MountEntry::options_again).collect();
-        let expected = [
-            &["ro", "nosuid", "nodev", "noexec", "allow_other"][..],
-            &["rw"],
-            &["rw", "strictatime"],
-            &["rw", "noatime"],
-        ];
+        let expected = [&["ro", "nosuid", "nodev", "noexec", "allow_other"][..], &["rw"]];
         assert_eq!(again, expected);
     }
 

@@ -5,7 +5,7 @@
 use super::mount_table;
 use crate::remote::address::RemoteAddress;
 use larder_core::{Error, Result};
-use larder_drive::{AccessTimes, Drive};
+use larder_drive::Drive;
 use larder_fuse::{FolderCommand, FuseMount, Requests};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -21,8 +21,8 @@ pub const AGAIN: &str = "x-larder.again";
 /// Mount option that changes the options of an existing mount.
 pub const REMOUNT: &str = "remount";
 /// Options that are ignored, because they are for mount(8) itself or about times that the drive decides on:
-/// folders keep their access time, and times are saved with the file.
-const IGNORED: [&str; 18] = [
+/// reads set no access time, and times are saved with the file.
+const IGNORED: [&str; 24] = [
     "defaults",
     "auto",
     "noauto",
@@ -37,6 +37,12 @@ const IGNORED: [&str; 18] = [
     "noowner",
     "group",
     "nogroup",
+    "atime",
+    "noatime",
+    "relatime",
+    "norelatime",
+    "strictatime",
+    "nostrictatime",
     "diratime",
     "nodiratime",
     "lazytime",
@@ -200,11 +206,10 @@ impl Mounts {
         held.is_ending
     }
 
-    /// Adopts the new options of the mount at `dir`. Returns false if there is none.
-    pub fn set_options(&self, dir: &Path, options: &larder_fuse::FuseOptions) -> bool {
+    /// Returns true if the drive is mounted at `dir`.
+    pub fn is_at(&self, dir: &Path) -> bool {
         let held = self.held.lock();
-        let is_there = held.places().is_ok_and(|places| places.iter().any(|place| place == dir));
-        held.mount.as_ref().filter(|_| is_there).map(|mounted| mounted.set_options(options)).is_some()
+        held.mount.is_some() && held.places().is_ok_and(|places| places.iter().any(|place| place == dir))
     }
 
     /// Unmounts the drive, of which `dir` is the last mount point. Returns false if it is not mounted there.
@@ -316,11 +321,6 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
             "dev" | "nodev" | "allow_dev" => parsed.dev = option != "nodev",
             "exec" | "noexec" => parsed.exec = option == "exec",
             "sync" | "async" => parsed.sync = option == "sync",
-            "noatime" => parsed.access_times = AccessTimes::Never,
-            "strictatime" => parsed.access_times = AccessTimes::Strict,
-            "atime" | "relatime" | "norelatime" | "nostrictatime" => {
-                parsed.access_times = AccessTimes::Relative;
-            }
             "nonempty" => parsed.nonempty = true,
             AGAIN => parsed.again = true,
             other if IGNORED.contains(&other) => {}
@@ -347,19 +347,6 @@ mod tests {
         assert!(!read("ro,rw").expect("the options are valid").read_only);
         let options = read("defaults,nosuid,dev,noexec,sync,ro").expect("the options are valid");
         assert!(options.read_only && options.sync && options.dev && !options.suid && !options.exec);
-    }
-
-    #[test]
-    fn access_times_follow_the_last_option() {
-        for (options, expected) in [
-            ("defaults", AccessTimes::Relative),
-            ("noatime", AccessTimes::Never),
-            ("noatime,strictatime", AccessTimes::Strict),
-            ("strictatime,nodiratime,relatime", AccessTimes::Relative),
-            ("noatime,atime", AccessTimes::Relative),
-        ] {
-            assert_eq!(read(options).expect("the options are valid").access_times, expected, "{options}");
-        }
     }
 
     #[test]

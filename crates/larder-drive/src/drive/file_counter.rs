@@ -1,7 +1,6 @@
 //! Counts files in the background, so that no reader waits for it. `quota` plans a count when only an upper
 //! bound is known. A write that needs the exact number counts by itself.
 
-use super::access_times::LazyTimes;
 use crate::{Stoppable, Worker};
 use larder_core::Stop;
 use larder_store::Catalog;
@@ -20,14 +19,14 @@ pub(super) struct FileCounter {
 #[derive(Default)]
 struct PlannedCounts {
     /// The catalogs of projects, each at most once. The files of the first one are being counted.
-    catalogs: Mutex<VecDeque<Arc<LazyTimes>>>,
+    catalogs: Mutex<VecDeque<Arc<dyn Catalog>>>,
     changed: Condvar,
     stop: Stop,
 }
 
 impl FileCounter {
     /// Counts the files in `catalog` soon. Does nothing if that is planned already.
-    pub(super) fn plan(&self, catalog: &Arc<LazyTimes>) {
+    pub(super) fn plan(&self, catalog: &Arc<dyn Catalog>) {
         if self.worker.get_or_init(|| PlannedCounts::start(&self.planned)).is_none() {
             return;
         }
@@ -58,7 +57,7 @@ impl PlannedCounts {
     }
 
     /// Waits for the next catalog. Returns `None` once the thread has to end.
-    fn next(&self) -> Option<Arc<LazyTimes>> {
+    fn next(&self) -> Option<Arc<dyn Catalog>> {
         let mut catalogs = self.catalogs.lock();
         self.changed.wait_while(&mut catalogs, |catalogs| catalogs.is_empty() && !self.stop.is_set());
         catalogs.front().filter(|_| !self.stop.is_set()).cloned()

@@ -33,7 +33,7 @@ impl Drive {
             caches: self.caches.clone(),
             locks: self.locks.clone(),
             privileges: self.privileges.clone(),
-            access_times: self.access_times.clone(),
+            own_catalog: self.own_catalog.clone(),
             copy_locks: self.copy_locks.clone(),
             hidden: self.hidden.clone(),
             subscribers: self.subscribers.clone(),

@@ -4,7 +4,6 @@
 //! Only committed versions exist here: [`mount`](crate::mount) has the changes of open files. Whether a user
 //! may open the drive is decided before, in `larder-team`.
 
-mod access_times;
 mod attribute_limit;
 pub(crate) mod content;
 mod copied_from;
@@ -37,12 +36,11 @@ use crate::locks::Locks;
 use crate::names::SearchableNames;
 use crate::privileges::{Privileges, RestoredPrivileges};
 use crate::{Actor, Components, Door, DriveParts, DriveSettings, KeyedLocks};
-use access_times::LazyTimes;
 use file_counter::FileCounter;
 use hashes::ContentHashes;
 use larder_core::{OpId, Result};
 use larder_protocol::QuotaSpace;
-use larder_store::{CatalogChange, Commit, Committed, Durability, Expect, Op};
+use larder_store::{Catalog, CatalogChange, Commit, Committed, Durability, Expect, Op};
 use parking_lot::Mutex;
 use project_drives::SharedDriveState;
 pub use quota::Usage;
@@ -87,8 +85,8 @@ pub struct Drive {
     pub(crate) caches: Arc<Caches>,
     pub(crate) locks: Arc<Locks>,
     pub(crate) privileges: Arc<Privileges>,
-    /// The catalog as the collector of access times; `None` on a device, where reads set none.
-    pub(crate) access_times: Option<Arc<LazyTimes>>,
+    /// The catalog without the filter of rules; `None` on a device, whose catalog is a mirror.
+    own_catalog: Option<Arc<dyn Catalog>>,
     /// Lets each user make one large copy at a time, so that the copies of one user cost others no more than
     /// one.
     copy_locks: Arc<KeyedLocks>,
@@ -176,20 +174,13 @@ impl Drive {
         let locks = Arc::new(Locks::load(&parts, known_time.look(settings.history_ns).0)?);
         let names = SearchableNames::new(parts.catalog.clone(), name_memory);
         let recent = RecentFiles::new(parts.catalog.clone());
-        // A mirror has the access times of its server.
         let is_own = parts.catalog.outbox().is_none();
         let authors = Arc::new(Authors::new(settings.local_name, is_own));
-        let lazy_times = || Arc::new(LazyTimes::new(parts.catalog.clone(), parts.clock.clone()));
-        let access_times = is_own.then(lazy_times);
-        let parts = match &access_times {
-            Some(catalog) => {
-                let parts = DriveParts { catalog: catalog.clone(), ..parts };
-                sorted.note_opened(catalog);
-                hashes.note_opened(&parts);
-                parts
-            }
-            None => parts,
-        };
+        let own_catalog = is_own.then(|| parts.catalog.clone());
+        if let Some(catalog) = &own_catalog {
+            sorted.note_opened(catalog);
+            hashes.note_opened(&parts);
+        }
         Ok(Self {
             components: Components::new(parts),
             history_ns: Arc::new(AtomicI64::new(settings.history_ns)),
@@ -197,7 +188,7 @@ impl Drive {
             caches,
             locks,
             privileges: Arc::default(),
-            access_times,
+            own_catalog,
             copy_locks,
             hidden: Arc::default(),
             subscribers: Subscribers::default(),

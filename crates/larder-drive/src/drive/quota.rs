@@ -120,7 +120,7 @@ impl Drive {
     pub fn known_bytes(&self) -> Result<u64> {
         let KnownSize { used_bytes, is_exact } = self.catalog().known_size()?;
         // A mirror has none, and no quota.
-        if let Some(catalog) = self.access_times.as_ref().filter(|_| !is_exact) {
+        if let Some(catalog) = self.own_catalog.as_ref().filter(|_| !is_exact) {
             self.file_counter.plan(catalog);
         }
         Ok(used_bytes)

@@ -63,18 +63,16 @@ pub trait Threads: Sync {
     fn has_ended(&self, process: u32) -> bool;
 }
 
-/// The process for which something is read, by default an unknown one, and how it reads.
+/// The process for which something is read, by default an unknown one.
 #[derive(Clone, Copy, Default)]
 pub struct ReadContext {
     thread: Option<(u32, &'static dyn Threads)>,
-    /// The read does not set the access time of the file, as with O_NOATIME.
-    pub keeps_access_time: bool,
 }
 
 impl ReadContext {
     /// Returns the context of a read by `thread`; 0 if the kernel reads on its own.
     pub fn new(thread: u32, threads: &'static dyn Threads) -> Self {
-        Self { thread: (thread > 0).then_some((thread, threads)), keeps_access_time: false }
+        Self { thread: (thread > 0).then_some((thread, threads)) }
     }
 
     /// Returns the process that reads, if it is known.

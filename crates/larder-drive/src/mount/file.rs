@@ -3,7 +3,6 @@
 //! Lock order: `commit_lock`, `publish_lock`, `data`, `live`. The lock on the data is held while bytes are
 //! copied in memory and for calls into the page cache, but never while chunks are read, cut or stored.
 
-use super::AccessTimes;
 use super::budget::Budget;
 use super::data::layer::BackingStore;
 use super::data::{OpenFileData, lacks_content};
@@ -15,7 +14,7 @@ use crate::{Drive, SnapshotPin, WriteMark};
 use larder_core::{Error, ErrorKind, Node, NodeId, Result, existing};
 use larder_policy::ReadAhead;
 use larder_store::Lease;
-use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -38,7 +37,6 @@ pub(super) struct SharedMountState {
     pub drive: Arc<Drive>,
     /// The number of the mount.
     pub mount: u64,
-    pub access_times: RwLock<AccessTimes>,
     /// True on a device: other devices may replace files without a check here.
     pub is_mirror: bool,
     pub budget: Arc<Budget>,

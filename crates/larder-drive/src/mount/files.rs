@@ -182,19 +182,12 @@ impl Mount {
         Ok(())
     }
 
-    /// Publishes all changes of the file durably. With `data_only`, only the access time may be missing,
-    /// because size and other times are stored with the content.
+    /// Publishes all changes of the file durably.
     ///
     /// # Errors
     /// Same as [`Mount::flush`]; errors of fdatasync(2).
-    pub fn fsync(&self, handle: Handle, data_only: bool) -> Result<()> {
+    pub fn fsync(&self, handle: Handle) -> Result<()> {
         let open = self.table.handle(handle)?;
-        if let Some(times) = &self.drive.access_times
-            && !data_only
-        {
-            self.collect_atime(&open.file);
-            times.save_time_of(open.file.id);
-        }
         if open.file.commit(Durability::Power)? {
             return Ok(());
         }
@@ -245,35 +238,10 @@ impl Mount {
 
     /// Closes the file of a handle that was removed.
     fn close(&self, open: Arc<Open>) {
-        self.collect_atime(&open.file);
         self.table.close(&open.file);
         let id = open.file.id;
         drop(open);
         self.table.inodes.closed(id);
-    }
-
-    /// Leaves the time of the last read to the common commit of access times.
-    fn collect_atime(&self, file: &WorkingFile) {
-        if file.live.lock().atime().is_none() {
-            return;
-        }
-        // An atime that is set explicitly at the same time is either committed before, and then cancels this
-        // one, or after it.
-        let _turn = file.commit_lock.lock();
-        let atime = file.live.lock().atime();
-        if let (Some(atime), Some(times)) = (atime, &self.drive.access_times) {
-            times.touch(file.id, atime);
-            // This comes last, so that stat(2) always finds the time in one of the two places.
-            file.live.lock().saved_atime(atime);
-        }
-    }
-
-    /// Commits the times of all reads so far.
-    pub(super) fn save_atimes(&self) {
-        if let Some(times) = &self.drive.access_times {
-            self.table.all().iter().for_each(|file| self.collect_atime(file));
-            times.save();
-        }
     }
 
     /// Makes changes of names in a folder, and all other earlier commits, durable.
@@ -297,7 +265,6 @@ impl Mount {
                 Err(error) => result = result.and(Err(self.named(file.id, error))),
             }
         }
-        self.save_atimes();
         result.and(self.drive.chunks().sync())
     }
 

@@ -25,7 +25,6 @@ impl Mount {
             };
             result = result.and(saved.map_err(|error| self.named(file.id, error)));
         }
-        self.save_atimes();
         result.and(self.drive.chunks().sync())
     }
 

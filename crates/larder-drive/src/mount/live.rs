@@ -6,9 +6,6 @@ use larder_store::Catalog;
 use larder_store::catalog::{Attrs, XATTR_MAX_BYTES, XATTR_NAME_MAX_BYTES, XattrMode};
 use std::collections::BTreeMap;
 
-/// With relatime, a read updates an older atime in any case. Source: relatime_need_update of the kernel.
-const ATIME_MAX_AGE_NS: i64 = 24 * 3600 * 1_000_000_000;
-
 /// The live attributes of an open file.
 pub(super) struct Live {
     /// The node as last read from the catalog. Shown once the catalog has deleted it.
@@ -21,9 +18,6 @@ pub(super) struct Live {
     /// The mtime that another door has set since the last change here, or is about to set.
     mtime_elsewhere: Option<Timestamp>,
     ctime: Timestamp,
-    atime: Option<Timestamp>,
-    /// True if further reads leave atime as it is until the next change.
-    was_read: bool,
     /// The attributes that the first commit of a new file will store; `None` if attributes are committed at
     /// once.
     held: Option<Attrs>,
@@ -40,8 +34,6 @@ impl Live {
             mtime: node.mtime,
             mtime_elsewhere: None,
             ctime: node.ctime,
-            atime: None,
-            was_read: false,
             held: None,
             xattrs: UnlinkedXattrs::default(),
             node,
@@ -50,9 +42,8 @@ impl Live {
 
     /// Adopts a version that another door published.
     pub fn follow(&mut self, node: Node) {
-        let atime = self.atime;
         let xattrs = std::mem::take(&mut self.xattrs);
-        *self = Live { atime, xattrs, ..Live::new(node) };
+        *self = Live { xattrs, ..Live::new(node) };
     }
 
     /// Registers that this mount has just created the file. No other door sees it before its first commit.
@@ -96,7 +87,6 @@ impl Live {
         (self.mtime, self.ctime) = (now, now);
         self.mtime_elsewhere = None;
         self.dirty = true;
-        self.was_read = false;
     }
 
     /// Registers attributes that were just committed, so that the commit of the content does not undo them.
@@ -106,10 +96,6 @@ impl Live {
             self.mtime_elsewhere = None;
         }
         self.ctime = now;
-        if attrs.atime.is_some() {
-            self.atime = None;
-        }
-        self.was_read = attrs.atime.is_some();
     }
 
     /// Changes the attributes of a node that the catalog has deleted.
@@ -127,7 +113,6 @@ impl Live {
         node.ctime = node.ctime.max(self.ctime);
         node.nlink = 0;
         self.show_content(&mut node);
-        node.atime = self.atime.unwrap_or(node.atime);
         node
     }
 
@@ -179,7 +164,6 @@ impl Live {
         if self.dirty {
             self.show_content(node);
         }
-        node.atime = self.atime.unwrap_or(node.atime);
     }
 
     fn show_held(&self, node: &mut Node) {
@@ -197,42 +181,9 @@ impl Live {
         }
     }
 
-    /// Registers a read. Unless `is_strict` is true, updates atime as relatime does: if it is not later than
-    /// both mtime and ctime, or is a day old. Source: mount(8).
-    pub fn read(&mut self, is_strict: bool, now: impl FnOnce() -> Timestamp) {
-        if self.was_read && !is_strict {
-            return;
-        }
-        self.was_read = true;
-        let now = now();
-        let atime = self.atime.unwrap_or(self.node.atime);
-        let is_changed = atime <= self.mtime.max(self.node.mtime) || atime <= self.ctime.max(self.node.ctime);
-        if is_strict || is_changed || now.0.saturating_sub(atime.0) >= ATIME_MAX_AGE_NS {
-            self.atime = Some(now);
-            // The first commit must not put an earlier one in its place.
-            if let Some(held) = &mut self.held {
-                held.atime = None;
-            }
-        }
-    }
-
-    /// Returns the atime that the catalog does not show yet; `None` if there is none.
-    pub fn atime(&self) -> Option<Timestamp> {
-        self.atime
-    }
-
-    /// Registers that the catalog shows `atime`. There may be a newer one.
-    pub fn saved_atime(&mut self, atime: Timestamp) {
-        self.node.atime = atime;
-        self.atime.take_if(|newest| *newest == atime);
-    }
-
-    /// Registers that another door is about to set attributes. Its times replace those of earlier reads and
-    /// writes here.
+    /// Registers that another door is about to set attributes. Its time replaces that of earlier writes
+    /// here.
     pub fn set_elsewhere(&mut self, attrs: &Attrs) {
-        if attrs.atime.is_some() {
-            self.atime = None;
-        }
         self.mtime_elsewhere = attrs.mtime.or(self.mtime_elsewhere);
     }
 }

@@ -49,7 +49,6 @@ use larder_core::Result;
 use larder_store::CatalogChange;
 use larder_store::catalog::Attrs;
 pub use live::Xattr;
-use parking_lot::RwLock;
 pub use read::{PartialRead, StartedRead};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -172,19 +171,6 @@ pub enum Allocate {
     },
 }
 
-/// The condition under which a read sets the access time of a file. Source: mount(8). Folders keep theirs, as
-/// with `nodiratime`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AccessTimes {
-    /// `relatime`: after a change, and otherwise once a day.
-    #[default]
-    Relative,
-    /// `strictatime`: on every read.
-    Strict,
-    /// `noatime`.
-    Never,
-}
-
 /// The target of lseek(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seek {
@@ -259,7 +245,6 @@ impl Drive {
         let forget_manifests = move || holding.upgrade().iter().for_each(|table| table.forget_manifests());
         let place = unnamed_file::place(&self.settings);
         let shared = Arc::new(SharedMountState {
-            access_times: RwLock::default(),
             drive: self.clone(),
             mount: changes.number,
             is_mirror: self.catalog().outbox().is_some(),
@@ -269,9 +254,7 @@ impl Drive {
             place,
             queue,
         });
-        let mount = Mount { drive: self.clone(), shared, table, _changes: changes, _worker: worker };
-        mount.set_access_times(AccessTimes::default());
-        mount
+        Mount { drive: self.clone(), shared, table, _changes: changes, _worker: worker }
     }
 }
 
@@ -280,17 +263,6 @@ impl Mount {
     /// [`CommitEvent`] carry. Never 0.
     pub fn number(&self) -> u64 {
         self.shared.mount
-    }
-
-    /// Returns when reads set access times.
-    pub fn access_times(&self) -> AccessTimes {
-        *self.shared.access_times.read()
-    }
-
-    /// Sets when reads set access times. On a device, they never do: a mirror has the times of its server.
-    pub fn set_access_times(&self, access_times: AccessTimes) {
-        let is_kept = self.shared.is_mirror;
-        *self.shared.access_times.write() = if is_kept { AccessTimes::Never } else { access_times };
     }
 
     /// Returns the used and available space. Source: statvfs(3).

@@ -3,7 +3,7 @@
 use super::data::OpenFileData;
 use super::data::layer::{BackingStore, Fragment};
 use super::file::{OpenFileGuard, WorkingFile};
-use super::{AccessTimes, Handle, Mount};
+use super::{Handle, Mount};
 use crate::drive::content::ChunkUse;
 use crate::drive::read::ZEROS;
 use crate::fetch::{Bodies, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
@@ -95,14 +95,13 @@ impl PartialRead {
         let chunks = std::mem::take(&mut self.missing);
         let soon = std::mem::take(&mut self.soon);
         let wanted = MissingChunks { of: self.of, chunks, soon, context };
-        let finish =
-            move |bodies: Result<Bodies>| answer(bodies.and_then(|bodies| self.finish(&bodies, context)));
+        let finish = move |bodies: Result<Bodies>| answer(bodies.and_then(|bodies| self.finish(&bodies)));
         let fetch = drive.fetch.get().expect("a drive that fetches nothing lacks nothing");
         fetch.request(wanted, Box::new(finish));
     }
 
     /// Returns the bytes. `bodies` are the chunks that were missing.
-    fn finish(self, bodies: &Bodies, context: ReadContext) -> Result<Vec<Bytes>> {
+    fn finish(self, bodies: &Bodies) -> Result<Vec<Bytes>> {
         let drive = &self.file.shared.drive;
         let bytes_of = |part| match part {
             ReadPart::Bytes(bytes) => Ok(bytes),
@@ -115,12 +114,7 @@ impl PartialRead {
                 part_of(body, &fragment)
             }
         };
-        let parts = self.parts.into_iter().map(bytes_of).collect::<Result<_>>()?;
-        let access_times = *self.file.shared.access_times.read();
-        if access_times != AccessTimes::Never && !context.keeps_access_time {
-            self.file.live.lock().read(access_times == AccessTimes::Strict, || drive.now());
-        }
-        Ok(parts)
+        self.parts.into_iter().map(bytes_of).collect()
     }
 }
 
@@ -134,7 +128,7 @@ impl WorkingFile {
         };
         let wanted = |of| MissingChunks { of, chunks: chunks.clone(), soon: read.soon.clone(), context };
         let bodies = self.held(|of| fetch.wait_for(wanted(of)))?;
-        read.finish(&bodies, context)
+        read.finish(&bodies)
     }
 
     fn start_read(self: &Arc<Self>, range: Range<u64>, context: ReadContext) -> Result<StartedRead> {
@@ -154,7 +148,7 @@ impl WorkingFile {
         if !soon.is_empty() {
             self.shared.drive.read_ahead(read.of, soon, context);
         }
-        read.finish(&Bodies::new(), context)
+        read.finish(&Bodies::new())
     }
 
     /// Collects the local parts of a range whose part of the manifest is known. Looks for each chunk once.

@@ -334,7 +334,7 @@ fn interim_contents_last_as_long_as_their_readers() {
     let sync = |seed: u8| {
         f.clock.advance(SECOND);
         mount.write(handle, 0, &vec![seed; 100_000]).expect("the file is written");
-        mount.fsync(handle, true).expect("the file is synced");
+        mount.fsync(handle).expect("the file is synced");
     };
     let chunks_after_a_sweep = || {
         f.clock.advance(SECOND);

@@ -1,6 +1,5 @@
 //! Tests the live view of a drive: files, names and concurrent use.
 
-mod access_times;
 mod acl;
 mod closing;
 mod commits;

@@ -269,11 +269,11 @@ fn a_mount_reports_a_full_quota_when_a_file_is_saved() {
     let flags = OpenFlags { read: true, write: true, truncate: false };
     let (_, handle) = mount.create(&server.actor, (ROOT, name("a")), 0o644, flags).expect("file was created");
     mount.write(handle, 0, &[1; 11]).expect("the file is written");
-    assert_eq!(mount.fsync(handle, true).expect_err("too large").kind(), ErrorKind::QuotaExceeded);
+    assert_eq!(mount.fsync(handle).expect_err("too large").kind(), ErrorKind::QuotaExceeded);
     let allocated = mount.allocate(handle, 0, 100, Allocate::Extend);
     assert_eq!(allocated.expect_err("the file is too large").kind(), ErrorKind::QuotaExceeded);
     server.photos.quota().store(11, Ordering::Relaxed);
-    mount.fsync(handle, true).expect("there is room now");
+    mount.fsync(handle).expect("there is room now");
     mount.release(handle).expect("the handle is released");
     assert_eq!(read(&server.photos, "/a"), [1_u8; 11]);
 }

@@ -8,7 +8,6 @@ use crate::FuseOptions;
 use crate::mount::mountinfo::DeviceNumber;
 use crate::mount::point::Point;
 use larder_core::{Error, ErrorKind, Result};
-use larder_drive::AccessTimes;
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{FsMountFlags, FsOpenFlags, FsPickFlags, MountAttrFlags, MountFlags, UnmountFlags};
@@ -124,12 +123,8 @@ pub(crate) fn remount(mountpoint: &Path, options: &FuseOptions) -> Result<()> {
 }
 
 fn flags_of(options: &FuseOptions) -> MountFlags {
-    // Always one of them: without any, a remount would keep the present one.
-    let mut flags = match options.access_times {
-        AccessTimes::Relative => MountFlags::RELATIME,
-        AccessTimes::Strict => MountFlags::STRICTATIME,
-        AccessTimes::Never => MountFlags::NOATIME,
-    };
+    // Reads set no access times: a commit for each file would take longer than reading a small one.
+    let mut flags = MountFlags::NOATIME;
     flags.set(MountFlags::RDONLY, options.read_only);
     flags.set(MountFlags::NOSUID, !options.suid);
     flags.set(MountFlags::NODEV, !options.dev);
@@ -146,7 +141,7 @@ pub(crate) fn mount_by_program(mountpoint: &Path, options: &FuseOptions) -> Resu
     let (ours, theirs) =
         rustix::net::socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::empty(), None)
             .map_err(failed)?;
-    let mut list = format!("fsname={},subtype=larder", escaped(&options.source));
+    let mut list = format!("fsname={},subtype=larder,noatime", escaped(&options.source));
     // `fusermount3` never grants set-id bits and device nodes to users.
     let words = [
         ("allow_other", options.allow_other),
@@ -154,7 +149,6 @@ pub(crate) fn mount_by_program(mountpoint: &Path, options: &FuseOptions) -> Resu
         ("ro", options.read_only),
         ("noexec", !options.exec),
         ("sync", options.sync),
-        ("noatime", options.access_times == AccessTimes::Never),
     ];
     for (word, wanted) in words {
         if wanted {

@@ -230,13 +230,6 @@ pub enum Op {
         /// The attributes.
         attrs: Attrs,
     },
-    /// Records a read. Sets only the atime of a node, if it exists: nothing else changes.
-    Touch {
-        /// The node.
-        node: NodeId,
-        /// Last access.
-        atime: Timestamp,
-    },
     /// Sets an extended attribute or a dead property; `None` removes it. `NotFound` if there is none.
     SetXattr {
         /// The node.

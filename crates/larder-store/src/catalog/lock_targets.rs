@@ -46,7 +46,6 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
         | Op::RewriteEntry { .. }
         | Op::Reconciled { .. }
         | Op::RecordServerCtime { .. }
-        | Op::Touch { .. }
         | Op::SetTimes(_)
         | Op::Expect(_)
         | Op::By(_)

@@ -4,12 +4,11 @@ use super::{Case, ROOT, Session, set_content};
 use crate::catalog::{
     Attrs, Op, RECORD_MAX_BYTES, RawTable, XATTR_MAX_BYTES, XATTR_NAME_MAX_BYTES, XattrMode,
 };
-use larder_core::{ErrorKind, Node, NodeId, Timestamp};
+use larder_core::{ErrorKind, NodeId, Timestamp};
 
 pub(super) const CASES: &[Case] = &[
     ("attributes change one by one", attributes_change_one_by_one),
     ("versions and ctime follow changes", versions_and_ctime_follow_changes),
-    ("reads change atime only", reads_change_atime_only),
     ("extended attributes are bytes of any length", xattrs_are_bytes_of_any_length),
     ("extended attributes follow their mode", xattrs_follow_their_mode),
     ("records are separate for each table", records_are_separate_for_each_table),
@@ -64,16 +63,6 @@ fn versions_and_ctime_follow_changes(s: &Session<'_>) {
     }
     assert_eq!((last.mtime, last.size_bytes()), (Timestamp(-5), 10));
     assert_eq!(s.counts().allocated_bytes, 10);
-}
-
-fn reads_change_atime_only(s: &Session<'_>) {
-    let id = s.file(ROOT, "file");
-    let before = s.node(id);
-    let atime = Timestamp(77);
-    let ops = [NodeId(999), id].map(|node| Op::Touch { node, atime });
-    let committed = s.run(ops.into()).expect("a node that does not exist is skipped");
-    assert!(committed.changes.is_empty());
-    assert_eq!(s.node(id), Node { atime, ..before });
 }
 
 fn xattrs_are_bytes_of_any_length(s: &Session<'_>) {

@@ -41,13 +41,6 @@ impl Txn<'_> {
                 self.set_content(node, head, mtime, interim)
             }
             Op::SetAttrs { node, attrs } => self.set_attrs(node, attrs),
-            Op::Touch { node, atime } => {
-                // It may have been deleted for good since it was read.
-                if let Some(node) = self.node_if(node)? {
-                    self.save(&Node { atime, ..node });
-                }
-                Ok(())
-            }
             Op::SetXattr { node, name, value, mode } => self.set_xattr(node, &name, value, mode),
             Op::SetRecord { table, key, value } => self.set_record(table, &key, value),
             Op::Lock(op) => {

@@ -323,7 +323,7 @@ impl Catalog for Mirror {
 
     fn prepare(&self, ops: &[Op]) -> Result<()> {
         // Not in `commit`: the bytes in open files would be lost with their mount.
-        if !ops.iter().all(|op| is_own(op) || matches!(op, Op::Touch { .. })) {
+        if !ops.iter().all(is_own) {
             self.check_writable()?;
         }
         self.load_required(ops)?;
@@ -331,15 +331,13 @@ impl Catalog for Mirror {
     }
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
-        // A mirror does not record access times.
-        let ops: Vec<Op> = commit.ops.into_iter().filter(|op| !matches!(op, Op::Touch { .. })).collect();
-        if ops.is_empty() {
+        if commit.ops.is_empty() {
             return Ok(Committed::default());
         }
-        if ops.iter().all(is_own) {
-            return self.kept.commit(Commit { ops, ..commit });
+        if commit.ops.iter().all(is_own) {
+            return self.kept.commit(commit);
         }
-        let committed = self.kept.commit(Commit { ops: self.local_ops(ops)?, ..commit })?;
+        let committed = self.kept.commit(Commit { ops: self.local_ops(commit.ops)?, ..commit })?;
         if let Some(notify) = self.on_queued.get() {
             notify();
         }

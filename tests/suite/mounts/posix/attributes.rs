@@ -3,14 +3,10 @@
 use super::{as_nobody, errno, raw};
 use crate::support::mount::{LIMIT_S, TestMount};
 use crate::support::{is_root, skip};
-use larder_drive::{Clock, Drive, DriveParts, DriveSettings};
-use larder_store::memory::{MemoryChunks, MemoryKv};
-use larder_store::{Catalog, KvCatalog};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
 use rustix::io::Errno;
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
-use std::sync::Arc;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::time::{Duration, UNIX_EPOCH};
 
 const OMIT: i64 = rustix::fs::UTIME_OMIT;
@@ -180,40 +176,6 @@ fn times_that_were_set_survive_the_last_close() {
     let stat = fs::metadata(&path).expect("the file exists");
     assert_eq!((stat.mtime(), stat.mtime_nsec(), stat.mode() & 0o7777), (2000, 6, 0o751));
     assert_eq!(mount.drive().node(mount.node("f")).expect("the file is committed").mtime.secs(), 2000);
-}
-
-#[test]
-fn access_times_show_at_once_and_an_unmount_stores_them() {
-    let clock = Clock::system();
-    let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
-    let catalog = Arc::new(catalog);
-    let chunks = Arc::new(MemoryChunks::default());
-    let parts = DriveParts { chunks, catalog: catalog.clone(), clock, random: |bytes| bytes.fill(7) };
-    let drive = Drive::open(parts, DriveSettings::default()).expect("the drive opens");
-    let Some(mount) = TestMount::of(drive, LIMIT_S, |_| ()) else { return };
-    let uploaded = mount.upload("f", b"x");
-    assert_eq!(fs::read(mount.path("f")).expect("the file is read"), b"x");
-    let stat = fs::metadata(mount.path("f")).expect("the file exists");
-    let read = stat.atime() * 1_000_000_000 + stat.atime_nsec();
-    assert!(read > uploaded.atime.0);
-    drop(mount);
-    assert_eq!(catalog.node(uploaded.id).expect("the file exists").atime.0, read);
-}
-
-#[test]
-fn a_read_with_o_noatime_leaves_the_access_time() {
-    let Some(mount) = TestMount::new() else { return };
-    for (name, flags) in [("usual", 0), ("quiet", libc::O_NOATIME)] {
-        let before = mount.upload(name, b"x").atime.0;
-        let file = File::options().read(true).custom_flags(flags).open(mount.path(name));
-        let file = file.expect("the file opens");
-        assert_eq!(std::io::read_to_string(&file).expect("the file is read"), "x");
-        // The kernel asks for the attributes again after a change.
-        set_mode(&mount, name, 0o600);
-        let stat = file.metadata().expect("the file exists");
-        let after = stat.atime() * 1_000_000_000 + stat.atime_nsec();
-        assert_eq!(after == before, flags == libc::O_NOATIME, "{name}");
-    }
 }
 
 /// Returns true if the kernel asks for birth times: FUSE_STATX, since Linux 6.6.

@@ -6,9 +6,9 @@
 use super::index::{FolderIndex, Storage};
 use super::large::LargeFolders;
 use super::{IndexedFolder, SortedFolders};
-use crate::drive::access_times::LazyTimes;
 use crate::{Drive, DriveSettings, is_in_tree};
 use larder_core::{Error, NodeId, Result};
+use larder_store::Catalog;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
@@ -72,7 +72,7 @@ impl Ahead {
 
 struct Project {
     /// A project stays open only while others use it.
-    catalog: Weak<LazyTimes>,
+    catalog: Weak<dyn Catalog>,
     large: LargeFolders,
     /// True if this round had more to read than a page of changes.
     is_busy: bool,
@@ -81,7 +81,7 @@ struct Project {
 }
 
 impl Project {
-    fn new(catalog: Weak<LazyTimes>) -> Self {
+    fn new(catalog: Weak<dyn Catalog>) -> Self {
         Self { catalog, large: LargeFolders::new(NAMES_MIN), is_busy: false, updated: None }
     }
 

@@ -11,7 +11,6 @@ mod large;
 mod order;
 
 use super::Drive;
-use super::access_times::LazyTimes;
 use ahead::Ahead;
 use index::{FolderIndex, IndexPage, IndexQuery, IndexSize, Storage};
 use larder_core::{Error, Name, NodeId, Result, existing, stop};
@@ -95,7 +94,7 @@ impl Drive {
         start: ListStart<'_>,
         limit: usize,
     ) -> Result<SortedPage> {
-        let Some(catalog) = &self.access_times else {
+        let Some(catalog) = &self.own_catalog else {
             return Err(Error::unsupported("only a server lists folders in pages"));
         };
         let subject = IndexedFolder { project: Arc::downgrade(catalog), folder };
@@ -117,7 +116,7 @@ impl Drive {
     /// # Errors
     /// `Unsupported` on a device; errors of the catalog.
     pub fn count_names(&self, folder: NodeId, most: usize) -> Result<Option<usize>> {
-        let Some(catalog) = &self.access_times else {
+        let Some(catalog) = &self.own_catalog else {
             return Err(Error::unsupported("only a server counts names"));
         };
         let subject = IndexedFolder { project: Arc::downgrade(catalog), folder };
@@ -173,7 +172,7 @@ fn lock(index: &Mutex<FolderIndex>, until: Instant) -> Option<MutexGuard<'_, Fol
 /// The folder that an index belongs to.
 struct IndexedFolder {
     /// Nodes of different projects can have the same id.
-    project: Weak<LazyTimes>,
+    project: Weak<dyn Catalog>,
     folder: NodeId,
 }
 
@@ -198,13 +197,13 @@ pub(crate) struct SortedFolders {
     /// The one that was used last is at the end. Those that no client has used are at the beginning.
     kept: Mutex<Vec<KeptIndex>>,
     /// The projects that were opened since `ahead` looked here.
-    opened: Mutex<Vec<Weak<LazyTimes>>>,
+    opened: Mutex<Vec<Weak<dyn Catalog>>>,
     ahead: Mutex<Ahead>,
 }
 
 impl SortedFolders {
     /// Notes that a project is in use, so that its large folders can be sorted before a client asks.
-    pub(super) fn note_opened(&self, project: &Arc<LazyTimes>) {
+    pub(super) fn note_opened(&self, project: &Arc<dyn Catalog>) {
         self.opened.lock().push(Arc::downgrade(project));
     }
 
@@ -244,7 +243,7 @@ impl SortedFolders {
 
     /// Returns the folder of a project that comes next after `folder`, by id, with its index. This does not
     /// count as a use.
-    fn next(&self, project: &Weak<LazyTimes>, folder: NodeId) -> Option<(NodeId, SharedIndex)> {
+    fn next(&self, project: &Weak<dyn Catalog>, folder: NodeId) -> Option<(NodeId, SharedIndex)> {
         let all = self.kept.lock();
         let own = all.iter().filter(|kept| kept.subject.project.ptr_eq(project));
         let next = own.filter(|kept| kept.subject.folder > folder).min_by_key(|kept| kept.subject.folder)?;

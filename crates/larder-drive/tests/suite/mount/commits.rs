@@ -98,7 +98,7 @@ fn contents_synced_within_a_minute_are_not_kept_as_versions() {
     let write = |text: &str| assert!(world.mount.write(handle, 0, text.as_bytes()).is_ok());
     let sync = |text: &str| {
         write(text);
-        world.mount.fsync(handle, true).expect("the file is synced");
+        world.mount.fsync(handle).expect("the file is synced");
     };
     let versions = || -> Vec<Vec<u8>> {
         let versions = world.drive.catalog().versions(id).expect("versions are readable");
@@ -204,7 +204,7 @@ fn a_full_store_loses_nothing() {
     assert_eq!(world.read_all(handle), bytes[..at], "all accepted bytes are readable");
     world.chunks.full.store(false, Ordering::Release);
     world.mount.write(handle, at as u64, &bytes[at..]).expect("there is space again");
-    world.mount.fsync(handle, false).expect("the file is published");
+    world.mount.fsync(handle).expect("the file is published");
     assert_eq!(world.committed("file").expect("file is committed"), bytes);
 }
 
@@ -255,7 +255,7 @@ fn an_fsync_without_changes_still_waits_for_the_disk() {
     let (_, handle) = world.create("file");
     world.mount.flush(handle).expect("the file is published");
     let before = world.chunks.syncs.load(Ordering::Acquire);
-    world.mount.fsync(handle, false).expect("the file is synced");
+    world.mount.fsync(handle).expect("the file is synced");
     world.mount.fsync_folder(ROOT).expect("the folder is synced");
     assert_eq!(world.chunks.syncs.load(Ordering::Acquire), before + 2);
 }
@@ -302,12 +302,12 @@ fn garbage_collection_keeps_the_chunks_of_writers() {
     world.mount.write(handle, 0, &bytes).expect("the file is written");
     world.chunks.memory.sweep(|_| false);
     assert!(world.read_all(handle) == bytes);
-    world.mount.fsync(handle, false).expect("the file is published");
+    world.mount.fsync(handle).expect("the file is published");
     let (_, copy) = world.create("copy");
     world.mount.copy_range(handle.at(0), copy.at(0), 12 * MIB).expect("the range is copied");
     world.mount.unlink(&world.actor, ROOT, &name("file")).expect("the name is removed");
     world.chunks.memory.sweep(|_| false);
-    world.mount.fsync(copy, false).expect("the file is published");
+    world.mount.fsync(copy).expect("the file is published");
     assert!(world.committed("copy").expect("file is committed") == bytes, "the copy holds its chunks");
 }
 

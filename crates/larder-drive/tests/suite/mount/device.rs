@@ -82,7 +82,7 @@ impl Device {
         let made = self.mount.create(&self.actor, (ROOT, name(text)), 0o644, RDWR);
         let (node, handle) = made.expect("the file is created");
         self.write(handle, content);
-        self.mount.fsync(handle, false).expect("the file is published");
+        self.mount.fsync(handle).expect("the file is published");
         (node.id, handle)
     }
 

@@ -159,7 +159,7 @@ impl Machine {
             Step::Flush | Step::Sync => {
                 let done = match step {
                     Step::Flush => self.world.mount.flush(self.append),
-                    _ => self.world.mount.fsync(self.rdonly, false),
+                    _ => self.world.mount.fsync(self.rdonly),
                 };
                 done.expect("the file is committed");
                 self.committed = self.live.clone();

@@ -2,7 +2,7 @@
 
 use super::world::{Backend, RDONLY, RDWR, ROOT, World, name, noise};
 use larder_core::{ErrorKind, NodeContent, NodeKind, Timestamp};
-use larder_drive::{AccessTimes, Allocate, MakeKind, RenameFlags, Seek, Xattr};
+use larder_drive::{Allocate, MakeKind, RenameFlags, Seek, Xattr};
 use larder_store::catalog::{Attrs, XattrMode};
 
 const MIB: u64 = 1 << 20;
@@ -83,7 +83,7 @@ fn a_removed_file_exists_until_its_last_handle_closes() {
         world.mount.set_size(&world.actor, id, 3, Some(handle)).expect("the size is set");
         let node = world.mount.set_attrs(&world.actor, id, attrs).expect("the attributes are set");
         assert_eq!((node.mode, node.size_bytes()), (0o400, 3));
-        world.mount.fsync(handle, false).expect("there is nothing to publish");
+        world.mount.fsync(handle).expect("there is nothing to publish");
         assert_eq!(world.read_all(handle), b"byt");
         world.mount.release(handle).expect("the handle is released");
         assert!(world.mount.lookup(ROOT, &name("file")).is_err());
@@ -249,7 +249,7 @@ fn closing_changes_neither_mtime_nor_ctime() {
 }
 
 #[test]
-fn reading_changes_only_atime_and_only_once() {
+fn reading_changes_nothing() {
     let world = world();
     let (id, handle) = world.create("file");
     world.mount.write(handle, 0, b"bytes").expect("the file is written");
@@ -258,35 +258,9 @@ fn reading_changes_only_atime_and_only_once() {
     world.clock.advance(1_000);
     let handle = world.open(id, RDONLY);
     world.read_all(handle);
-    let read = world.drive.now();
-    assert_eq!(world.mount.node(id).expect("node exists").atime, read);
-    world.clock.advance(1_000);
-    world.read_all(handle);
     world.mount.release(handle).expect("the handle is released");
     let after = world.mount.node(id).expect("node exists");
-    assert_eq!(after, larder_core::Node { atime: read, ..before });
-}
-
-#[test]
-fn access_times_follow_the_mount_options() {
-    const SECOND: i64 = 1_000_000_000;
-    let world = world();
-    let id = world.put("file", b"bytes").expect("the content is stored");
-    // Reads after a pause, and returns true if that changed the access time.
-    let changes = |access_times, pause_s: i64| {
-        world.mount.set_access_times(access_times);
-        world.clock.advance(pause_s * SECOND);
-        let handle = world.open(id, RDONLY);
-        world.read_all(handle);
-        world.mount.release(handle).expect("the handle is released");
-        world.mount.node(id).expect("node exists").atime == world.drive.now()
-    };
-    assert!(!changes(AccessTimes::Never, 1));
-    assert!(changes(AccessTimes::Relative, 1), "the first read after a change");
-    assert!(!changes(AccessTimes::Relative, 1));
-    assert!(changes(AccessTimes::Strict, 1) && changes(AccessTimes::Strict, 1));
-    assert!(!changes(AccessTimes::Relative, 23 * 3600));
-    assert!(changes(AccessTimes::Relative, 3600), "a day later");
+    assert_eq!(after, before);
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn a_file_removed_while_open_stays_removed() {
         }
         device.unlink("x").expect("the name is removed");
         device.write(handle, b"late");
-        device.mount.fsync(handle, false).expect("there is nothing to publish");
+        device.mount.fsync(handle).expect("there is nothing to publish");
         device.write_much(handle);
         assert_eq!(device.mount.node(id).expect("the file is open").nlink, 0);
         device.settle(&[handle]);
@@ -165,7 +165,7 @@ fn a_restored_file_gets_a_name_that_the_rules_show() {
         .id;
     let (_, handle) =
         mount.create(&device.actor, (folder, name("x")), 0o644, RDWR).expect("the file is created");
-    mount.fsync(handle, false).expect("the file is published");
+    mount.fsync(handle).expect("the file is published");
     device.settle(&[hidden]);
     mount.write(handle, 0, b"mine").expect("the file is written");
     for (parent, text, what) in [(folder, "x", Unlink::File), (ROOT, "folder", Unlink::EmptyFolder)] {
@@ -204,7 +204,7 @@ fn a_restored_file_removed_here_stays_removed() {
         device.server.run(gone).expect("the server removes the name");
         device.follow();
         device.write(handle, again.as_bytes());
-        device.mount.fsync(handle, false).expect("file is restored");
+        device.mount.fsync(handle).expect("file is restored");
         device.settle(&[]);
         assert_eq!(device.names(), ["x"]);
     }

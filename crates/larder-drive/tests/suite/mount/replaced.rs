@@ -69,7 +69,7 @@ fn a_replaced_file_stays_whole_for_readers_and_writers() {
     device.write(writer, b"THE");
     assert_eq!(read(&device, reader), b"THE old content", "older handles see each other's writes");
     assert_eq!(read(&device, late), NEW);
-    device.mount.fsync(writer, false).expect("the file is synced");
+    device.mount.fsync(writer).expect("the file is synced");
     assert_eq!(device.mount.lookup(ROOT, &name("file")).expect("name exists").size_bytes(), NEW.len() as u64);
     let copy = device.mount.lookup(ROOT, &name("file (kept 1)")).expect("the copy is published").id;
     assert!(device.is_busy(copy), "other doors cannot remove a file that is being written");
@@ -116,7 +116,7 @@ fn a_file_that_only_this_device_writes_is_never_replaced() {
     for round in 1..50_u32 {
         let text = format!("{round:04}");
         device.write(writer, text.as_bytes());
-        device.mount.fsync(writer, true).expect("the file is synced");
+        device.mount.fsync(writer).expect("the file is synced");
         // Before, between and after the replies of the server.
         if round % 3 > 0 {
             device.push();
@@ -142,7 +142,7 @@ fn after_a_conflict_an_open_file_continues_in_its_copy() {
     let writer = open(&device, id, RDWR);
     device.write(writer, b"THE");
     replace(&device, id, NEW);
-    device.mount.fsync(writer, false).expect("the file is synced");
+    device.mount.fsync(writer).expect("the file is synced");
     device.push();
     device.follow();
     assert_eq!(uploaded(&device), [file("file", NEW), file("file (conflict)", b"THE old content")]);
@@ -159,7 +159,7 @@ fn a_copy_changed_or_removed_by_others_is_not_reused() {
     replace(&device, id, NEW);
     let save = |text: &[u8]| {
         device.write(writer, text);
-        device.mount.fsync(writer, false).expect("the file is synced");
+        device.mount.fsync(writer).expect("the file is synced");
         device.settle(&[]);
     };
     save(b"ONE");

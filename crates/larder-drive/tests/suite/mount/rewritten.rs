@@ -35,7 +35,7 @@ fn few_of_two_thousand_commits_are_uploaded() {
     let before = version();
     for commit in 0..2000_u32 {
         device.write(handle, format!("{commit:04}").as_bytes());
-        device.mount.fsync(handle, true).expect("the file is safe on this device");
+        device.mount.fsync(handle).expect("the file is safe on this device");
         device.push_due(TICK);
     }
     // This took 40 s: uploads after 5, 10 and 20 s are expected.
@@ -75,7 +75,7 @@ fn later_changes_do_not_overtake_deferred_ones() {
     let (id, handle) = device.create("database", b"one");
     device.push_due(TICK);
     device.write(handle, b"two");
-    device.mount.fsync(handle, true).expect("the file is safe on this device");
+    device.mount.fsync(handle).expect("the file is safe on this device");
     // This runs right after the queue was read and everything in it was held back. The change of the mode
     // prevents the two contents from being coalesced.
     let other = device.clone();
@@ -83,7 +83,7 @@ fn later_changes_do_not_overtake_deferred_ones() {
         let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
         other.mount.set_attrs(&other.actor, id, attrs).expect("the attributes are set");
         other.write(handle, b"six");
-        other.mount.fsync(handle, true).expect("the file is safe on this device");
+        other.mount.fsync(handle).expect("the file is safe on this device");
     }));
     device.push_due(TICK);
     device.settle(&[handle]);
@@ -100,7 +100,7 @@ fn occasional_saves_are_uploaded_at_once() {
         device.push_due(Duration::from_secs(5));
         let text = format!("draft {save}");
         device.write(handle, text.as_bytes());
-        device.mount.fsync(handle, false).expect("the file is saved");
+        device.mount.fsync(handle).expect("the file is saved");
         device.push_due(TICK);
         assert_eq!(device.uploaded("letter"), text.as_bytes());
     }
@@ -208,7 +208,7 @@ fn a_file_without_room_can_be_removed_during_its_upload() {
 fn write_at(device: &Device, handle: Handle, offset: usize, content: &[u8]) {
     let written = device.mount.write(handle, offset as u64, content).expect("the file is written");
     assert_eq!(written, content.len());
-    device.mount.fsync(handle, true).expect("the file is safe on this device");
+    device.mount.fsync(handle).expect("the file is safe on this device");
 }
 
 /// Makes commit `number` of a database with a rollback journal, which exists only during the commit.

@@ -19,7 +19,7 @@ fn bytes_written_during_a_commit_are_not_lost() {
     world.mount.write(handle, 0, &expected).expect("the file is written");
     thread::scope(|scope| {
         world.chunks.close_gate();
-        let commit = scope.spawn(|| world.mount.fsync(handle, false));
+        let commit = scope.spawn(|| world.mount.fsync(handle));
         world.chunks.wait_for_blocked_writer();
         for (at, len) in [(5, 10), (2_500_000, 20), (2_999_999, 100)] {
             let bytes = noise(at, len);
@@ -156,7 +156,7 @@ fn a_commit_during_chunking_leaves_the_block_to_its_writer() {
     world.mount.write(handle, 0, &block[..filled]).expect("the file is written");
     thread::scope(|scope| {
         ["committer", "writer"].into_iter().for_each(|name| chunks.block_thread(name));
-        let commit = named(scope, "committer", || world.mount.fsync(handle, false));
+        let commit = named(scope, "committer", || world.mount.fsync(handle));
         chunks.wait_until_blocked("committer");
         let write = named(scope, "writer", || world.mount.write(handle, filled as u64, &block[filled..]));
         chunks.wait_until_blocked("writer");
@@ -180,7 +180,7 @@ fn a_file_removed_during_a_commit_stays_readable() {
     world.mount.write(handle, 0, &bytes).expect("the file is written");
     thread::scope(|scope| {
         world.chunks.close_gate();
-        let commit = scope.spawn(|| world.mount.fsync(handle, false));
+        let commit = scope.spawn(|| world.mount.fsync(handle));
         world.chunks.wait_for_blocked_writer();
         world.mount.unlink(&world.actor, ROOT, &name("draft")).expect("the name is removed");
         world.chunks.open_gate();
@@ -298,7 +298,7 @@ fn concurrent_appends_all_arrive_whole() {
                 .collect();
             scope.spawn(|| {
                 while !done.load(Ordering::Acquire) {
-                    world.mount.fsync(handle, false).expect("the file is published");
+                    world.mount.fsync(handle).expect("the file is published");
                 }
             });
             let reader = scope.spawn(|| {

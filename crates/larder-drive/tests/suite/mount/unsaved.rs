@@ -102,12 +102,12 @@ fn an_open_unsaved_file_is_listed_too() {
     let handle = world.open(id, RDWR);
     world.mount.write(handle, 0, b"after.").expect("the file is written");
     fill(&world, true);
-    world.mount.fsync(handle, false).expect_err("the disk is full");
+    world.mount.fsync(handle).expect_err("the disk is full");
     assert!(world.drive.unsaved().has(id));
     world.drive.unsaved().retry();
     assert!(world.drive.unsaved().has(id), "open files are not retried");
     fill(&world, false);
-    world.mount.fsync(handle, false).expect("there is space again");
+    world.mount.fsync(handle).expect("there is space again");
     assert!(world.drive.unsaved().is_empty());
     world.mount.release(handle).expect("the handle is released");
 }

@@ -202,7 +202,7 @@ impl User {
         match self.mount.set_attrs(&self.in_mount(), id, Attrs { mtime, ..Attrs::default() }) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             // The catalog may lack the file by now, but its content must be kept.
-            _ => self.mount.fsync(handle, false),
+            _ => self.mount.fsync(handle),
         }
     }
 

@@ -91,7 +91,7 @@ impl Program {
         let handle = handle.expect("the file is open");
         let written = if appends { mount.append(handle, bytes) } else { mount.write(handle, 0, bytes) };
         assert_eq!(written.expect("the file is written"), bytes.len());
-        mount.fsync(handle, true).expect("the file is safe on this device");
+        mount.fsync(handle).expect("the file is safe on this device");
         self.record();
         mount.release(handle).expect("the handle is closed");
         self.record();
