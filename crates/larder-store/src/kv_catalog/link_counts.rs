@@ -27,7 +27,6 @@ impl Txn<'_> {
     /// Stores a name that the server has. If `is_new`, the node has no other name here.
     pub(super) fn put_name(&mut self, parent: NodeId, name: Name, node: &Node, is_new: bool) -> Result<()> {
         let id = node.id;
-        self.note_reshaped(parent, node);
         self.write(keys::entry(parent, &name), Some(id.0.to_be_bytes().to_vec()));
         self.note_link(parent, &name, node, true);
         self.committed.changes.push(CatalogChange::Named { parent, name, node: id });
@@ -36,7 +35,6 @@ impl Txn<'_> {
 
     /// Removes a name that the server does not have.
     pub(super) fn take_name(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
-        self.note_reshaped(parent, node);
         self.write(keys::entry(parent, &name), None);
         self.note_link(parent, &name, node, false);
         self.committed.changes.push(CatalogChange::Unnamed { parent, name, node: node.id });

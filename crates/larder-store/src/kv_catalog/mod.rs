@@ -23,7 +23,6 @@ mod queue;
 mod quota;
 mod rewrite;
 mod root;
-mod shapes;
 mod stamps;
 mod times;
 mod txn;
@@ -31,7 +30,7 @@ mod versioned_records;
 
 use crate::catalog::{
     Arrival, Author, Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Deleted, DirEntry,
-    Durability, FormerName, KnownSize, Location, OPS_MAX, OldVersion, Op, PAGE, PastChangeVisitor, RawRecord,
+    Durability, FormerName, KnownSize, Location, OPS_MAX, OldVersion, PAGE, PastChangeVisitor, RawRecord,
     RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord,
 };
 use crate::kv::Kv;
@@ -41,7 +40,6 @@ use history::PurgeList;
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp};
 use parking_lot::Mutex;
 use quota::{DeletedFiles, Quota};
-use shapes::KnownShapes;
 use stamps::Stamps;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,7 +59,6 @@ pub struct KvCatalog {
     totals: Mutex<Totals>,
     /// The number of commits with changes of nodes. Changes only while `totals` is locked.
     node_commits: AtomicU64,
-    known_shapes: Mutex<KnownShapes>,
     /// Expired history that a purge has found and not deleted yet.
     expired: Mutex<PurgeList>,
     /// Locked after `totals`.
@@ -80,7 +77,7 @@ pub struct KvCatalog {
 
 impl KvCatalog {
     /// Opens the catalog in `kv`. Creates the root folder of `home`, owned by `owner`, if the index is empty,
-    /// and removes drafts that a crash left. On a device, [`Op::StartSession`] does the latter.
+    /// and removes drafts that a crash left. On a device, the start of a session does the latter.
     ///
     /// # Errors
     /// Errors from the index.
@@ -97,7 +94,6 @@ impl KvCatalog {
             next_id: AtomicU64::new(totals.next_id),
             totals: Mutex::new(totals),
             node_commits: AtomicU64::new(0),
-            known_shapes: Mutex::default(),
             expired: Mutex::default(),
             deleted: Mutex::default(),
             counting_deleted: Mutex::default(),
@@ -125,10 +121,9 @@ impl KvCatalog {
         expired: &PurgeList,
         quota: Option<Quota>,
     ) -> Result<Option<(Committed, u64)>> {
-        let (mut totals, shapes) = self.lock_for(&commit.ops)?;
+        let mut totals = self.totals.lock();
         let mut deleted = self.deleted.lock();
         let mut txn = Txn::new(&*self.kv, commit.at, *totals);
-        txn.shapes = shapes;
         if let Some(op_id) = commit.op_id {
             let key = keys::operation(op_id);
             if txn.read(&key)?.is_some() {
@@ -147,7 +142,6 @@ impl KvCatalog {
         let locks = self.lock_changes(&mut txn)?;
         let project = txn.project_of_feed(self.kv.project())?;
         txn.totals.next_id = self.next_id.load(Ordering::Relaxed);
-        let reshaped = std::mem::take(&mut txn.reshaped);
         let (batch, next, committed) = txn.finish();
         if batch.edits.is_empty() {
             return Ok(Some((committed, 0)));
@@ -162,7 +156,6 @@ impl KvCatalog {
         self.node_commits.fetch_add(has_nodes.into(), Ordering::Release);
         self.follow_locks(locks, &committed.changes);
         deleted.add(deletions);
-        self.known_shapes.lock().note_changed(reshaped);
         Ok(Some((committed, position)))
     }
 }
@@ -280,10 +273,6 @@ impl Catalog for KvCatalog {
 
     fn was_given(&self, id: NodeId) -> Result<bool> {
         Ok(id > NodeId::ROOT && id.0 < self.next_id.load(Ordering::Relaxed))
-    }
-
-    fn prepare(&self, ops: &[Op]) -> Result<()> {
-        self.measure_ahead(ops)
     }
 
     fn commit(&self, commit: Commit) -> Result<Committed> {

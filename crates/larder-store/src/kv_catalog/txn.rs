@@ -3,16 +3,12 @@
 
 use super::counts::Totals;
 use super::keys;
-use super::shapes::Shape;
 use crate::catalog::{Author, CatalogChange, Committed, NodeTimes, RawTable, paged};
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockOp;
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, OpId, ProjectNumber, Result, Timestamp};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::{Bound, Range};
-
-/// Shapes of trees by their top folder, as they were before a commit.
-pub(super) type Shapes = HashMap<NodeId, Shape>;
 
 /// Times that a node gets if the commit changes it.
 pub(super) struct AcceptedTimes {
@@ -32,14 +28,6 @@ pub(super) struct Txn<'a> {
     pub(super) purged_links: bool,
     /// The operations are changes of this device that its server has not acknowledged.
     pub(super) is_local: bool,
-    /// Folders that got or lost a folder.
-    pub(super) reshaped: Vec<NodeId>,
-    /// The first folders in `reshaped`, with all folders above them.
-    pub(super) changed_trees: HashSet<NodeId>,
-    /// The number of folders in `reshaped` that `changed_trees` covers.
-    pub(super) reshaped_done: usize,
-    /// Shapes of trees, measured before the commit.
-    pub(super) shapes: Shapes,
     /// Times that nodes get at the end of the commit, if it changes them.
     pub(super) times: Vec<AcceptedTimes>,
     /// Who makes the commit.
@@ -68,10 +56,6 @@ impl<'a> Txn<'a> {
             committed: Committed::default(),
             purged_links: false,
             is_local: false,
-            reshaped: Vec::new(),
-            changed_trees: HashSet::new(),
-            reshaped_done: 0,
-            shapes: Shapes::new(),
             times: Vec::new(),
             author: None,
             news: None,
@@ -263,7 +247,6 @@ impl<'a> Txn<'a> {
     pub(super) fn name_node(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
         self.write(keys::entry(parent, &name), Some(node.id.0.to_be_bytes().to_vec()));
         self.note_link(parent, &name, node, true);
-        self.note_reshaped(parent, node);
         self.touch_folder(parent, i64::from(node.is_folder()))?;
         self.committed.changes.push(CatalogChange::Named { parent, name, node: node.id });
         Ok(())
@@ -273,7 +256,6 @@ impl<'a> Txn<'a> {
     pub(super) fn unname_node(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
         self.write(keys::entry(parent, &name), None);
         self.note_link(parent, &name, node, false);
-        self.note_reshaped(parent, node);
         self.touch_folder(parent, -i64::from(node.is_folder()))?;
         self.committed.changes.push(CatalogChange::Unnamed { parent, name, node: node.id });
         Ok(())
@@ -283,13 +265,6 @@ impl<'a> Txn<'a> {
     pub(super) fn note_link(&mut self, parent: NodeId, name: &Name, file: &Node, is_there: bool) {
         if !file.is_folder() && file.nlink > 1 {
             self.write(keys::link(file.id, parent, name), is_there.then(Vec::new));
-        }
-    }
-
-    /// Records that `parent` got or lost `node`, if that is a folder.
-    pub(super) fn note_reshaped(&mut self, parent: NodeId, node: &Node) {
-        if node.is_folder() && self.reshaped.last() != Some(&parent) {
-            self.reshaped.push(parent);
         }
     }
 

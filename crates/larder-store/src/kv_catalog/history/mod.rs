@@ -268,10 +268,7 @@ impl Txn<'_> {
         self.name_node(to.0, to.1, &node)
     }
 
-    fn subfolders(&mut self, id: NodeId) -> Result<u32> {
-        if let Some(shape) = self.known_shape(id)? {
-            return Ok(shape.subfolders);
-        }
+    fn subfolders(&self, id: NodeId) -> Result<u32> {
         let mut count = 0;
         for key in self.keys_below(&keys::entries(id), usize::MAX)? {
             count += u32::from(self.named(id, &keys::name_of(&key)?)?.is_folder());
@@ -359,9 +356,6 @@ impl Txn<'_> {
         let entry = key.filter(|key| key.starts_with(keys::ENTRIES));
         let is_inside = entry.is_some();
         self.purged_links |= is_inside && !node.is_folder() && !has_one_name(&node);
-        if let Some(key) = &entry {
-            self.note_reshaped(keys::decode_id(&key[1..9])?, &node);
-        }
         self.committed.purged += 1;
         // Another of its names may have been purged since it was read.
         let mut node = self.node(node.id).and_then(|node| self.link_names(node))?;

@@ -34,42 +34,6 @@ fn the_depth_limit_applies_to_large_trees() {
 }
 
 #[test]
-fn a_tree_is_measured_before_the_commit_that_moves_it() {
-    const FILES: usize = 5000;
-    let f = Fixture::new();
-    let large = f.make(ROOT, "large", NodeKind::Folder);
-    let low = f.make(ROOT, "low", NodeKind::Folder);
-    let file = |i| create(f.new_id(), large, &format!("f{i}"), NodeKind::File, false);
-    f.run((0..FILES).map(file).collect()).expect("node was created");
-    let inner = f.make(large, "z", NodeKind::Folder);
-    let (again, reads) = f.reopen();
-    let looks = |ops: Vec<Op>| {
-        let before = reads.load(Ordering::Relaxed);
-        let at = Timestamp(100);
-        again
-            .commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process })
-            .expect("the change is committed");
-        reads.load(Ordering::Relaxed) - before
-    };
-    let new_id = || again.new_id().expect("an id is reserved");
-    let mkdir = |parent, text: &str| vec![create(new_id(), parent, text, NodeKind::Folder, false)];
-    let moved = |from, to| vec![Op::Rename { from, to, replace: Replace::Tree }];
-    let up = || (ROOT, name("large"));
-    let down = || (low, name("large"));
-    again.prepare(&moved(up(), down())).expect("the change is prepared");
-    looks(mkdir(ROOT, "elsewhere"));
-    assert!(looks(moved(up(), down())) < 100, "no folder in the tree has changed");
-    looks(moved(down(), up()));
-    looks(mkdir(inner, "deeper"));
-    assert!(looks(moved(up(), down())) > FILES, "a folder in the tree has changed");
-    let lower = new_id();
-    looks(vec![create(lower, low, "lower", NodeKind::Folder, false)]);
-    let both = [mkdir(ROOT, "beside"), moved(down(), (lower, name("large")))].concat();
-    again.prepare(&both).expect("the change is prepared");
-    assert!(looks(both) < 200, "the commit changes another tree first");
-}
-
-#[test]
 fn a_folder_is_filled_with_few_lookups_of_its_names() {
     const FILES: usize = 1000;
     let f = Fixture::new();

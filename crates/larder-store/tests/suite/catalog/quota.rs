@@ -114,25 +114,24 @@ fn a_concurrent_restore_refuses_no_write_that_fits() {
         run(&*catalog, Vec::new(), ops).expect("the file is stored");
         id
     });
-    for text in ["gone", "back"] {
+    let empty = catalog.new_id().expect("an id is reserved");
+    let ops = vec![create(empty, ROOT, "empty", NodeKind::File, false)];
+    run(&*catalog, Vec::new(), ops).expect("the file is created");
+    for text in ["gone", "back", "empty"] {
         let ops = vec![Op::Unlink { parent: ROOT, name: name(text), what: Unlink::File }];
         run(&*catalog, Vec::new(), ops).expect("the file is deleted");
     }
     let [_, _, back, new] = files;
     assert_eq!(catalog.used_bytes().expect("the files are counted"), 31);
 
-    let folder = catalog.new_id().expect("an id is reserved");
-    let ops = vec![create(folder, ROOT, "folder", NodeKind::Folder, false)];
-    run(&*catalog, Vec::new(), ops).expect("the folder is created");
-    // Runs between the look at the quota and the commit, which first measures what it moves.
+    // Runs between the look at the quota and the commit, which first counts what it restores itself.
     let other = catalog.clone();
     *kv.before_next_get.lock() = Some(Box::new(move || {
         let ops = vec![Op::Undelete { node: back, to: (ROOT, name("back")) }];
         run(&*other, Vec::new(), ops).expect("the file is restored");
     }));
-    let rename =
-        Op::Rename { from: (ROOT, name("present")), to: (folder, name("moved")), replace: Replace::Nothing };
-    run(&*catalog, vec![Expect::Fits(100)], vec![set(new, 60), rename]).expect("it fits");
+    let restore = Op::Undelete { node: empty, to: (ROOT, name("empty")) };
+    run(&*catalog, vec![Expect::Fits(100)], vec![set(new, 60), restore]).expect("it fits");
     assert!(kv.before_next_get.lock().is_none(), "the file was restored meanwhile");
     assert_eq!(catalog.used_bytes().expect("the files are counted"), 100);
     let refused = run(&*catalog, vec![Expect::Fits(100)], vec![set(new, 61)]);
