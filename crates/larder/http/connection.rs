@@ -1,5 +1,8 @@
 //! Serves the requests of one connection, and closes it cleanly. `listener` accepts it, and `router` answers
 //! the requests. Each reason to close has a wait of its own, in which an answer can still be sent.
+//!
+//! A client that closes its sending side has left: hyper drops its request, and that ends the work for it. A
+//! client that goes on reading looks the same, but only tools such as `nc` do that.
 
 use super::connection_access::ConnectionAccess;
 use super::connection_account::ConnectionAccount;
@@ -8,7 +11,6 @@ use super::request_body::{self, UnreadBody};
 use super::router::Web;
 use super::stream::{LimitedStream, OpenSocket};
 use super::tls::challenges::PROTOCOL;
-use super::watched_socket::{AnswerWait, Transport, WatchedSocket};
 use crate::bandwidth::accounts::AccountTree;
 use axum::body::{Body, Bytes, HttpBody};
 use futures_util::StreamExt;
@@ -23,8 +25,10 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
@@ -91,12 +95,11 @@ impl Connection {
         }
     }
 
-    async fn serve<S: Transport + Send + 'static>(self, socket: S) {
+    async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(self, socket: S) {
         let access = ConnectionAccess::new(self.web.auth.team());
         let account = Arc::new(ConnectionAccount::new(&self.accounts, self.slot.clone(), access));
         let access_lost = account.access.lost();
-        let wait = AnswerWait::default();
-        let socket = WatchedSocket::new(socket, wait.clone());
+        let awaits_answer = &AtomicBool::new(false);
         let stream = LimitedStream::new(socket, account.clone(), self.open_socket.clone());
         let address = self.peer.ip();
         let asked = Notify::new();
@@ -106,13 +109,12 @@ impl Connection {
             let account = account.clone();
             let open_socket = self.open_socket.clone();
             let busy = Busy::new(&self.slot);
-            let wait = wait.clone();
             async move {
                 let (request, unread) = request_body::separate(request, &account);
-                let waiting = wait.begin();
+                awaits_answer.store(true, Ordering::Relaxed);
                 // Pinned, because the future has some 4 KB, and `await` would copy it.
                 let mut response = pin!(web.answer(request, address, &account)).await;
-                drop(waiting);
+                awaits_answer.store(false, Ordering::Relaxed);
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     open_socket.upgrade();
                     busy.0.keep();
@@ -139,8 +141,8 @@ impl Connection {
                 }
                 CloseReason::AccessLost => {
                     connection.as_mut().graceful_shutdown();
-                    let ended = end_without_access(connection.as_mut(), &wait, &self.open_socket).await;
-                    let Some(ended) = ended else { return };
+                    let ended = end_without_access(connection.as_mut(), awaits_answer, &self.open_socket);
+                    let Some(ended) = ended.await else { return };
                     ended
                 }
                 CloseReason::Shutdown => {
@@ -200,12 +202,12 @@ async fn end_for_another<C: Future>(
 /// Lets a connection end whose client has lost access. Returns `None` if that takes too long.
 async fn end_without_access<C: Future>(
     mut connection: Pin<&mut C>,
-    answer: &AnswerWait,
+    awaits_answer: &AtomicBool,
     socket: &OpenSocket,
 ) -> Option<C::Output> {
     loop {
         // A whole request gets its answer: it may be the one that ended the access.
-        let is_answering = answer.is_on() && !socket.is_receiving();
+        let is_answering = awaits_answer.load(Ordering::Relaxed) && !socket.is_receiving();
         match tokio::time::timeout(LOST_WAIT, connection.as_mut()).await {
             Ok(ended) => return Some(ended),
             Err(_) if is_answering => {}
@@ -222,9 +224,7 @@ fn protocol() -> http1::Builder {
         .header_read_timeout(HEADER_READ)
         // hyper accepts up to 100 header fields. It is slower if the maximum is set, even to the same number.
         // Source: the documentation of `Builder::max_headers`.
-        .max_header_size(HEADER_MAX_BYTES)
-        // Clients may send nothing more and still read. `WatchedSocket` notices those that have left.
-        .half_close(true);
+        .max_header_size(HEADER_MAX_BYTES);
     builder
 }
 

@@ -4,7 +4,7 @@
 //!   `request_body` keeps a connection usable when a request is refused before its body was read, and
 //!   `connection_access` notices that a client has lost access.
 //! - `stream` carries the bytes of a connection: `framing` checks where messages end, `connection_account`
-//!   selects the bandwidth limits, `tls` encrypts, and `watched_socket` notices that a client has left.
+//!   selects the bandwidth limits, and `tls` encrypts.
 //! - `router` passes requests to WebDAV, the device API and `pages`. `proxy` finds the client of a request,
 //!   and `browser` refuses requests that pages of other sites caused. `dav_projects` finds the projects of a
 //!   WebDAV request, and `file_content` and `archives` make one of a request of the REST API. `invite_page`
@@ -37,5 +37,4 @@ pub mod router;
 pub mod shares;
 pub mod stream;
 pub mod tls;
-pub mod watched_socket;
 pub mod web_client;

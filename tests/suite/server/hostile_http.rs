@@ -7,7 +7,7 @@ pub mod target;
 
 use crate::support;
 use larder_testkit::{Random, changed};
-use raw::{fields, talk};
+use raw::{Leaves, fields, talk};
 use std::time::Duration;
 use target::{KEPT, PROMPT_S, Target, shorten};
 
@@ -39,13 +39,13 @@ fn garbage_is_refused_and_the_connection_closed() {
         ("control bytes in the path", format!("GET /dav/home/\x01\x7f HTTP/1.1\r\n{ok}\r\n").into_bytes()),
     ];
     for (what, bytes) in cases {
-        let reply = talk(target.address(), &bytes, true, PROMPT_S);
+        let reply = talk(target.address(), &bytes, Leaves::Never, PROMPT_S);
         assert!((400..500).contains(&reply.status()) && reply.closed, "{what}: {reply:?}");
     }
     // Data that is not HTTP/1, or that ends before the message does, needs no answer.
     for bytes in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], b"G", b"GET / HTTP/1.1\r\n", b"\r\n\r\n\r\n", b""]
     {
-        let reply = talk(target.address(), bytes, false, PROMPT_S);
+        let reply = talk(target.address(), bytes, Leaves::Soon, PROMPT_S);
         assert!(reply.closed, "{bytes:?}: {reply:?}");
     }
     target.expect_unharmed();
@@ -118,11 +118,11 @@ fn invalid_credentials_get_401() {
     for value in bad {
         let host = target.address();
         let head = format!("DELETE {KEPT} HTTP/1.1\r\nHost: {host}\r\nAuthorization: {value}\r\n\r\n");
-        let reply = talk(target.address(), head.as_bytes(), false, PROMPT_S);
+        let reply = talk(target.address(), head.as_bytes(), Leaves::Answered, PROMPT_S);
         assert_eq!((reply.status(), reply.closed), (401, true), "{}", shorten(value));
     }
     let head = format!("DELETE {KEPT} HTTP/1.1\r\nHost: {}\r\n\r\n", target.address());
-    let reply = talk(target.address(), head.as_bytes(), false, PROMPT_S);
+    let reply = talk(target.address(), head.as_bytes(), Leaves::Answered, PROMPT_S);
     assert_eq!(reply.status(), 401);
     assert!(reply.answers[0].header("www-authenticate").is_some_and(|value| value.starts_with("Basic ")));
     target.expect_unharmed();
@@ -155,7 +155,7 @@ fn ambiguous_framing_gets_one_refusal_and_no_effect() {
     ];
     for framing in framings {
         let bytes = format!("PUT /dav/home/never HTTP/1.1\r\n{ok}{framing}\r\n{chunked}");
-        let reply = talk(target.address(), bytes.as_bytes(), true, PROMPT_S);
+        let reply = talk(target.address(), bytes.as_bytes(), Leaves::Never, PROMPT_S);
         assert!((400..500).contains(&reply.status()) && reply.closed, "{framing}: {reply:?}");
     }
     for chunks in [
@@ -167,7 +167,7 @@ fn ambiguous_framing_gets_one_refusal_and_no_effect() {
         "5\nhello\n0\n\n\n\n",
     ] {
         let head = format!("PUT /dav/home/never HTTP/1.1\r\n{ok}Transfer-Encoding: chunked\r\n\r\n{chunks}");
-        let reply = talk(target.address(), head.as_bytes(), false, PROMPT_S);
+        let reply = talk(target.address(), head.as_bytes(), Leaves::Soon, PROMPT_S);
         assert!(!(200..300).contains(&reply.status()) && reply.closed, "{chunks:?}: {reply:?}");
     }
     target.expect_unharmed();
@@ -179,7 +179,7 @@ fn short_body_changes_nothing() {
     let ok = fields(target.address());
     for framing in ["Content-Length: 100\r\n\r\nhalf", "Transfer-Encoding: chunked\r\n\r\n64\r\nhalf"] {
         let bytes = format!("PUT {KEPT} HTTP/1.1\r\n{ok}{framing}");
-        let reply = talk(target.address(), bytes.as_bytes(), false, PROMPT_S);
+        let reply = talk(target.address(), bytes.as_bytes(), Leaves::Soon, PROMPT_S);
         assert!(!(200..300).contains(&reply.status()) && reply.closed, "{reply:?}");
     }
     target.expect_unharmed();
@@ -317,7 +317,7 @@ fn mutated_requests_never_hang_or_panic() {
         let other = random.one_of(&seeds).as_bytes();
         // The first byte stays, so that no request turns into one that changes something.
         let bytes = [first, &changed(&mut random, rest, other)].concat();
-        let reply = talk(target.address(), &bytes, false, PROMPT_S);
+        let reply = talk(target.address(), &bytes, Leaves::Soon, PROMPT_S);
         assert!(reply.closed, "round {round} hangs: {:?}", String::from_utf8_lossy(&bytes));
         let failed = reply.answers.iter().any(|answer| answer.status == 500);
         assert!(!failed, "round {round}: {:?} {reply:?}", String::from_utf8_lossy(&bytes));

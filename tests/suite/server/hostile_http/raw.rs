@@ -6,6 +6,20 @@ use std::io::{BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+/// The time in which a server answers nearly every whole request.
+const BRIEFLY: Duration = Duration::from_millis(20);
+
+/// When a client closes its sending side. The server takes that for leaving.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Leaves {
+    /// Never, so that only the server can end the connection.
+    Never,
+    /// Once it has an answer.
+    Answered,
+    /// Once an answer begins, or after [`BRIEFLY`]: its request may be incomplete.
+    Soon,
+}
+
 /// The reaction of a server to a connection.
 #[derive(Debug)]
 pub struct Reply {
@@ -36,28 +50,33 @@ pub fn fields(address: SocketAddr) -> String {
 }
 
 /// Sends `bytes`, and reads answers until the server closes the connection, for at most `limit_s` seconds.
-///
-/// `more_to_come` keeps the sending side open, so that only the server can end the connection.
-pub fn talk(address: SocketAddr, bytes: &[u8], more_to_come: bool, limit_s: u64) -> Reply {
+pub fn talk(address: SocketAddr, bytes: &[u8], leaves: Leaves, limit_s: u64) -> Reply {
     let limit = Duration::from_secs(limit_s);
     let started = Instant::now();
     let mut stream = TcpStream::connect_timeout(&address, limit).expect("the server accepts");
-    stream.set_read_timeout(Some(limit)).expect("timeout was set");
     stream.set_write_timeout(Some(limit)).expect("timeout was set");
     // A server may refuse a message and close before it has read everything.
-    if stream.write_all(bytes).is_ok() && !more_to_come {
+    if stream.write_all(bytes).is_ok() && leaves == Leaves::Soon {
+        stream.set_read_timeout(Some(BRIEFLY)).expect("timeout was set");
+        let _ = stream.peek(&mut [0]);
         let _ = stream.shutdown(Shutdown::Write);
     }
-    drain(stream, started)
+    stream.set_read_timeout(Some(limit)).expect("timeout was set");
+    drain(stream, started, leaves)
 }
 
 /// Reads answers until the server closes the connection, or until the timeout of the stream.
-pub fn drain(stream: TcpStream, started: Instant) -> Reply {
+pub fn drain(stream: TcpStream, started: Instant, leaves: Leaves) -> Reply {
     let mut stream = BufReader::new(stream);
     let mut answers = Vec::new();
     let closed = loop {
         match http::read_answer(&mut stream, false) {
-            Ok(answer) => answers.push(answer),
+            Ok(answer) => {
+                answers.push(answer);
+                if leaves == Leaves::Answered {
+                    let _ = stream.get_ref().shutdown(Shutdown::Write);
+                }
+            }
             Err(e) if [ErrorKind::WouldBlock, ErrorKind::TimedOut].contains(&e.kind()) => break false,
             // Closed, reset, or data that is not an answer, which is read to its end.
             Err(_) => break stream.read_to_end(&mut Vec::new()).is_ok_and(|_| true) || reset(&mut stream),

@@ -1,6 +1,6 @@
 //! Tests clients that occupy a connection by sending or accepting almost no data.
 
-use super::raw::{drain, fields, talk};
+use super::raw::{Leaves, drain, fields, talk};
 use super::target::{KEPT, Target};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -37,7 +37,7 @@ fn slow_clients_are_disconnected() {
     std::thread::scope(|scope| {
         for start in &silent {
             scope.spawn(move || {
-                let reply = talk(address, start.as_bytes(), true, STALLED_S);
+                let reply = talk(address, start.as_bytes(), Leaves::Never, STALLED_S);
                 assert!(reply.closed, "{start:?} holds its connection: {reply:?}");
                 assert!(!(200..300).contains(&reply.status()), "{start:?}: {reply:?}");
             });
@@ -73,7 +73,7 @@ fn dripping_peer_is_given_up(address: SocketAddr, start: &str, rest: &str) {
     }
     // The server waits for a pause of the client before it closes the connection.
     stream.set_read_timeout(Some(Duration::from_secs(STALLED_S))).expect("timeout was set");
-    let reply = drain(stream, started);
+    let reply = drain(stream, started, Leaves::Never);
     assert!(reply.closed && !(200..300).contains(&reply.status()), "{reply:?}");
 }
 

@@ -1,6 +1,6 @@
 //! A server under attack, and the checks that it must pass afterwards.
 
-use super::raw::{Reply, fields, talk};
+use super::raw::{Leaves, Reply, fields, talk};
 use crate::support::server::{Place, Server};
 use std::net::SocketAddr;
 
@@ -37,7 +37,7 @@ impl Target {
     pub fn request(&self, line: &str, more: &str, body: &[u8]) -> Reply {
         let length = format!("Content-Length: {}\r\n", body.len());
         let head = format!("{line} HTTP/1.1\r\n{}{length}{more}\r\n", fields(self.address()));
-        talk(self.address(), &[head.as_bytes(), body].concat(), false, PROMPT_S)
+        talk(self.address(), &[head.as_bytes(), body].concat(), Leaves::Answered, PROMPT_S)
     }
 
     /// Sends such a request, which must get a single answer with a 4xx status.
