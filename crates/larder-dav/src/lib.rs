@@ -47,7 +47,7 @@ mod walk;
 mod xml;
 mod xml_element;
 mod xml_lexis;
-mod xml_scope;
+mod xml_limits;
 mod xml_writer;
 
 pub use archive::{RequestedArchive, Sums};

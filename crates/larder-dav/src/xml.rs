@@ -1,27 +1,27 @@
-//! A strict, bounded XML parser for request bodies and stored properties.
+//! Parses request bodies and stored properties with roxmltree, within the limits of `xml_limits`.
 //!
 //! It accepts well-formed documents with namespaces, without document types, and with the five predefined
-//! entities only. Depth and number of elements are limited.
+//! entities only.
 //!
-//! All XML from clients and from the store passes through this parser, and [`crate::xml_writer`] alone writes
-//! it again. The XML that other clients receive is therefore independent of the author's formatting.
+//! All XML from clients and from the store passes through here, and [`crate::xml_writer`] alone writes it
+//! again. A single property that is not XML would break the listing of its folder for all clients, or add
+//! entries to it. Prefixes, attributes, `xml:lang` and character data survive. Source: RFC 4918 § 4.3.
 
 use crate::failure::Failure;
-use crate::xml_element::Content;
 pub(crate) use crate::xml_element::Element;
-use crate::xml_lexis::{self, PropName, StartTag, is_char, is_space, reference};
-use crate::xml_scope::XmlScope;
+use crate::xml_element::{Attribute, Content};
+use crate::xml_lexis::{PropName, XML_NS, is_qname};
+use crate::xml_limits::{self, ELEMENTS_MAX};
 use crate::xml_writer::Canonical;
-use quick_xml::Reader;
-use quick_xml::events::Event;
-use std::borrow::Cow;
-use std::collections::HashSet;
+use roxmltree::{Document, Node, ParsingOptions};
 use std::sync::Arc;
 
-/// The deepest nesting.
-const DEPTH_MAX: usize = 100;
-/// The most elements in one body.
-const ELEMENTS_MAX: usize = 20_000;
+/// The most elements, texts and comments in one body.
+const NODES_MAX: u32 = 4 * ELEMENTS_MAX as u32;
+/// Memory of an attribute apart from its text: two strings and their allocator overhead.
+const ATTRIBUTE_BYTES: usize = 80;
+/// The starts of the names of encodings in which ASCII has other bytes.
+const WIDE_ENCODINGS: [&str; 4] = ["utf-16", "utf-32", "ucs", "iso-10646"];
 /// The most bytes of namespace data in memory. A namespace that the text declares once can be copied into
 /// many elements. A body with the most elements, each with one namespace of its own and two inherited ones,
 /// takes 6 MiB.
@@ -37,179 +37,81 @@ pub(crate) fn stored(bytes: &[u8], name: &PropName) -> Option<Canonical> {
 ///
 /// # Errors
 /// 400 if it is not well-formed or exceeds the limits.
-pub(crate) fn parse(source: &str) -> Result<Element<'_>, Failure> {
-    let source = source.strip_prefix('\u{feff}').unwrap_or(source);
-    if !source.chars().all(is_char) {
-        return Err(bad("forbidden character"));
+pub(crate) fn parse(source: &str) -> Result<Element, Failure> {
+    xml_limits::check(source).map_err(bad)?;
+    let encoding = xml_limits::encoding(source).unwrap_or("utf-8").to_ascii_lowercase();
+    let is_wide = WIDE_ENCODINGS.iter().any(|wide| encoding.starts_with(wide));
+    if encoding != "utf-8" && (is_wide || !source.is_ascii()) {
+        return Err(bad("an encoding other than UTF-8"));
     }
-    let mut parser = Parser { source, open: Vec::new(), root: None, elements: 0, copied_bytes: 0 };
-    let mut reader = Reader::from_str(source);
-    reader.config_mut().enable_all_checks(true);
-    let mut before = 0;
-    loop {
-        let event = reader.read_event().map_err(|error| bad(error.to_string()))?;
-        let after = reader.buffer_position() as usize;
-        let text = source.get(before..after).ok_or_else(|| bad("incomplete character"))?;
-        match event {
-            Event::Start(_) => parser.start(inside(text, "<", ">")?)?,
-            Event::Empty(_) => {
-                parser.start(inside(text, "<", "/>")?)?;
-                parser.end()?;
-            }
-            Event::End(_) => parser.end_tag(inside(text, "</", ">")?)?,
-            Event::Text(_) => parser.text(text)?,
-            Event::CData(_) => parser.cdata(inside(text, "<![CDATA[", "]]>")?)?,
-            Event::GeneralRef(_) => parser.reference(inside(text, "&", ";")?)?,
-            Event::Decl(_) => parser.declaration(inside(text, "<?", "?>")?, before == 0)?,
-            Event::PI(_) if xml_lexis::is_instruction(inside(text, "<?", "?>")?) => {}
-            Event::Comment(_) if is_comment(inside(text, "<!--", "-->")?) => {}
-            Event::DocType(_) => return Err(bad("document types are not allowed")),
-            Event::PI(_) | Event::Comment(_) => {
-                return Err(bad("malformed processing instruction or comment"));
-            }
-            Event::Eof => break,
-        }
-        before = after;
-    }
-    match (parser.root, parser.open.is_empty()) {
-        (Some(root), true) => Ok(root),
-        _ => Err(bad("missing or unclosed root element")),
-    }
+    // roxmltree misses the line ends beside a reference. Source: XML 1.0 § 2.11.
+    let source = source.replace("\r\n", "\n").replace('\r', "\n");
+    let options = ParsingOptions { nodes_limit: NODES_MAX, ..ParsingOptions::default() };
+    let document = Document::parse_with_options(&source, options).map_err(|error| bad(error.to_string()))?;
+    element(document.root_element(), &Arc::default(), &mut 0)
 }
 
 fn bad(what: impl Into<String>) -> Failure {
     Failure::bad_request(format!("invalid XML: {}", what.into()))
 }
 
-/// Returns the text between the delimiters `begin` and `end` of an event.
-fn inside<'a>(text: &'a str, begin: &str, end: &str) -> Result<&'a str, Failure> {
-    let inner = text.strip_prefix(begin).and_then(|rest| rest.strip_suffix(end));
-    inner.ok_or_else(|| bad("malformed markup"))
+/// Copies an element whose parent has the scope `outer`. `copied_bytes` counts the memory for namespaces.
+fn element(
+    node: Node<'_, '_>,
+    outer: &Arc<[Attribute]>,
+    copied_bytes: &mut usize,
+) -> Result<Element, Failure> {
+    // The prefixes are only in the text.
+    let source = node.document().input_text();
+    let qname =
+        source[node.range().start + 1..].split([' ', '\t', '\n', '/', '>']).next().unwrap_or_default();
+    let name = PropName::new(node.tag_name().namespace().unwrap_or_default(), node.tag_name().name());
+    let name = name.filter(|_| is_qname(qname)).ok_or_else(|| bad("invalid element name"))?;
+    let own = node.attributes().map(|own| (source[own.range_qname()].to_owned(), own.value().to_owned()));
+    let attributes = own.filter(|(name, _)| name != "xml:lang").collect();
+    let scope = match new_scope(node) {
+        Some(scope) => {
+            let bytes = scope.iter().map(|(name, value)| ATTRIBUTE_BYTES + name.len() + value.len());
+            *copied_bytes += bytes.sum::<usize>();
+            scope
+        }
+        None => outer.clone(),
+    };
+    *copied_bytes += name.ns().len();
+    if *copied_bytes > COPIES_MAX_BYTES {
+        return Err(bad("too many namespaces in the document"));
+    }
+    let mut content = Vec::new();
+    for child in node.children() {
+        if child.is_element() {
+            content.push(Content::Element(element(child, &scope, copied_bytes)?));
+        } else if child.is_text() {
+            content.extend(child.text().map(|text| Content::Text(text.to_owned())));
+        }
+    }
+    Ok(Element { name, qname: qname.to_owned(), attributes, scope, content })
 }
 
-/// Returns true if `text` may be the content of a comment. Source: XML 1.0 § 2.5.
-fn is_comment(text: &str) -> bool {
-    !text.contains("--") && !text.ends_with('-')
-}
-
-struct Parser<'a> {
-    source: &'a str,
-    open: Vec<Element<'a>>,
-    root: Option<Element<'a>>,
-    elements: usize,
-    /// Memory used by scopes and by the namespaces of names so far, in bytes.
-    copied_bytes: usize,
-}
-
-impl<'a> Parser<'a> {
-    fn start(&mut self, text: &'a str) -> Result<(), Failure> {
-        self.elements += 1;
-        if self.open.len() >= DEPTH_MAX || self.elements > ELEMENTS_MAX {
-            return Err(bad("too many elements, or nested too deeply"));
-        }
-        if self.root.is_some() {
-            return Err(bad("more than one root element"));
-        }
-        let tag = StartTag::read(text).map_err(bad)?;
-        let parent = self.open.last().map(|parent| &parent.scope);
-        let scope = scope(parent.cloned().unwrap_or_default(), &tag).map_err(bad)?;
-        let (prefix, local) = tag.qname.split_once(':').unwrap_or(("", tag.qname));
-        // Parsers disagree about elements in the reserved `xml` namespace, and no property belongs to it.
-        if prefix == "xml" {
-            return Err(bad("element with the reserved prefix `xml`"));
-        }
-        let ns = scope.resolve(prefix).map_err(bad)?;
-        let name =
-            PropName::new(ns, local).ok_or_else(|| bad("element in the reserved namespace of `xmlns`"))?;
-        let shared = parent.is_some_and(|parent| Arc::ptr_eq(parent, &scope));
-        self.copied_bytes += name.ns().len() + if shared { 0 } else { scope.bytes() };
-        if self.copied_bytes > COPIES_MAX_BYTES {
-            return Err(bad("too many namespaces in the document"));
-        }
-        self.open.push(Element { name, tag, content: Vec::new(), scope });
-        Ok(())
+/// Returns the attributes that declare the namespaces and the language of an element; `None` if they are
+/// those of its parent.
+fn new_scope(node: Node<'_, '_>) -> Option<Arc<[Attribute]>> {
+    let lang = (XML_NS, "lang");
+    let is_inherited = node.parent().is_some_and(|parent| parent.namespaces().eq(node.namespaces()));
+    if is_inherited && !node.has_attribute(lang) {
+        return None;
     }
-
-    fn end_tag(&mut self, text: &str) -> Result<(), Failure> {
-        let wanted = self.open.last().map(|element| element.tag.qname);
-        match wanted.and_then(|wanted| text.strip_prefix(wanted)) {
-            Some(rest) if is_space(rest) => self.end(),
-            _ => Err(bad("end tag does not match the start tag")),
-        }
-    }
-
-    fn end(&mut self) -> Result<(), Failure> {
-        let element = self.open.pop().ok_or_else(|| bad("end tag without a start tag"))?;
-        match self.open.last_mut() {
-            Some(parent) => parent.content.push(Content::Element(element)),
-            None => self.root = Some(element),
-        }
-        Ok(())
-    }
-
-    /// Adds character data. Source: XML 1.0 § 2.4.
-    fn text(&mut self, text: &'a str) -> Result<(), Failure> {
-        if text.contains("]]>") || text.contains('&') {
-            return Err(bad("unescaped `]]>` or `&` in text"));
-        }
-        if self.open.is_empty() {
-            return if is_space(text) { Ok(()) } else { Err(bad("text outside the root element")) };
-        }
-        self.add(xml_lexis::with_plain_line_ends(text))
-    }
-
-    fn cdata(&mut self, text: &'a str) -> Result<(), Failure> {
-        self.add(xml_lexis::with_plain_line_ends(text))
-    }
-
-    fn reference(&mut self, name: &str) -> Result<(), Failure> {
-        let c = reference(name).ok_or_else(|| bad(format!("unknown reference {name:?}")))?;
-        self.add(String::from(c).into())
-    }
-
-    fn add(&mut self, text: Cow<'a, str>) -> Result<(), Failure> {
-        let element = self.open.last_mut().ok_or_else(|| bad("text outside the root element"))?;
-        match element.content.last_mut() {
-            Some(Content::Text(before)) => before.to_mut().push_str(&text),
-            _ => element.content.push(Content::Text(text)),
-        }
-        Ok(())
-    }
-
-    fn declaration(&self, text: &str, is_first: bool) -> Result<(), Failure> {
-        if is_first && xml_lexis::is_declaration(text, self.source.is_ascii()) {
-            return Ok(());
-        }
-        Err(bad("malformed or misplaced XML declaration, or an encoding other than UTF-8"))
-    }
-}
-
-/// Returns the scope inside an element. Source: Namespaces in XML 1.0 § 3 to § 6.
-fn scope(mut scope: Arc<XmlScope>, tag: &StartTag<'_>) -> Result<Arc<XmlScope>, String> {
-    for (name, value) in &tag.attributes {
-        match name.split_once(':') {
-            None if *name == "xmlns" => Arc::make_mut(&mut scope).bind("", value)?,
-            Some(("xmlns", prefix)) => Arc::make_mut(&mut scope).bind(prefix, value)?,
-            Some(("xml", "lang")) => Arc::make_mut(&mut scope).set_lang(value)?,
-            _ => {}
-        }
-    }
-    let mut prefixed = HashSet::new();
-    for (name, _) in &tag.attributes {
-        let Some((prefix, local)) = name.split_once(':') else { continue };
-        // Two prefixes may be bound to one namespace, so equal attributes can have different prefixes.
-        if !prefixed.insert((scope.resolve(prefix)?, local)) {
-            return Err("duplicate attribute".to_owned());
-        }
-    }
-    Ok(scope)
+    let bindings = node.namespaces().map(|binding| match binding.name() {
+        Some(prefix) => (format!("xmlns:{prefix}"), binding.uri().to_owned()),
+        None => ("xmlns".to_owned(), binding.uri().to_owned()),
+    });
+    let lang = node.ancestors().find_map(|outer| outer.attribute(lang));
+    Some(bindings.chain(lang.map(|lang| ("xml:lang".to_owned(), lang.to_owned()))).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::xml_lexis::ATTRIBUTES_MAX;
-    use crate::xml_scope::{BINDINGS_MAX, SCOPE_MAX_BYTES};
+    use crate::xml_limits::{ATTRIBUTES_MAX, BINDINGS_MAX, SCOPE_MAX_BYTES};
     use larder_testkit::fuzz_text;
 
     /// Documents that the parser must refuse.
@@ -273,6 +175,13 @@ mod tests {
         "<a><![CDATA[</a>",
         "<a><!DOCTYPE b></a>",
         "<a><!ELEMENT b></a>",
+        "<:a/>",
+        "<a :b='1'/>",
+        "<\u{10400}/>",
+        "<xml:a/>",
+        "<a xmlns:b='u' b:xmlns='v'/>",
+        "<a xmlns:xmlns='u'/>",
+        "<?xml version='1.0' encoding='koi8-r'?><a>\u{e9}</a>",
     ];
 
     #[test]
@@ -311,6 +220,14 @@ mod tests {
         ] {
             let hostile = format!("<a{inherited}>{}</a>", children(child));
             assert!(parse(&hostile).is_err(), "{child} below {} bytes of {inherited:.20}", inherited.len());
+        }
+    }
+
+    #[test]
+    fn end_tags_in_other_markup_do_not_hide_the_depth() {
+        for hidden in ["<!--</a>-->", "<![CDATA[</a>]]>", "<?b </a>?>", "<b c='/>'></b>", "<b c = \">'\"/>"] {
+            let nested = |depth| [format!("<a>{hidden}").repeat(depth), "</a>".repeat(depth)].concat();
+            assert!(parse(&nested(99)).is_ok() && parse(&nested(101)).is_err(), "{hidden}");
         }
     }
 

@@ -1,44 +1,48 @@
 //! Parsed XML elements, and their serialisation. `xml` parses them. To store one, use `Element::standalone`:
 //! it declares the namespaces that the element inherits.
 
-use crate::xml_lexis::{PropName, StartTag};
-use crate::xml_scope::XmlScope;
+use crate::xml_lexis::PropName;
 use crate::xml_writer::{Canonical, XmlWriter};
-use std::borrow::Cow;
-use std::collections::HashSet;
 use std::sync::Arc;
+
+/// The name of an attribute, with its prefix, and its value.
+pub(crate) type Attribute = (String, String);
 
 /// An element with its content. Comments and processing instructions are dropped.
 #[derive(Debug)]
-pub(crate) struct Element<'a> {
+pub(crate) struct Element {
     pub name: PropName,
-    pub tag: StartTag<'a>,
-    pub content: Vec<Content<'a>>,
-    /// The scope at the start tag. Elements that declare nothing share their parent's.
-    pub scope: Arc<XmlScope>,
+    /// The name with its prefix.
+    pub qname: String,
+    /// Those that are not in `scope`.
+    pub attributes: Vec<Attribute>,
+    /// The attributes that declare its namespaces and its language, also the inherited ones. Elements that
+    /// declare nothing share their parent's.
+    pub scope: Arc<[Attribute]>,
+    pub content: Vec<Content>,
 }
 
 /// A part of an element's content.
 #[derive(Debug)]
-pub(crate) enum Content<'a> {
-    Element(Element<'a>),
-    Text(Cow<'a, str>),
+pub(crate) enum Content {
+    Element(Element),
+    Text(String),
 }
 
-impl<'a> Element<'a> {
+impl Element {
     pub(crate) fn is_dav(&self, local: &str) -> bool {
         self.name.ns() == "DAV:" && self.name.local() == local
     }
 
     /// Returns the child elements.
-    pub(crate) fn children(&self) -> impl Iterator<Item = &Element<'a>> {
+    pub(crate) fn children(&self) -> impl Iterator<Item = &Element> {
         self.content.iter().filter_map(|content| match content {
             Content::Element(element) => Some(element),
             Content::Text(_) => None,
         })
     }
 
-    pub(crate) fn dav_child(&self, local: &str) -> Option<&Element<'a>> {
+    pub(crate) fn dav_child(&self, local: &str) -> Option<&Element> {
         self.children().find(|child| child.is_dav(local))
     }
 
@@ -55,20 +59,18 @@ impl<'a> Element<'a> {
     /// keeps its meaning in any other document.
     pub(crate) fn standalone(&self) -> Canonical {
         let mut writer = XmlWriter::default();
-        let declared: HashSet<&str> = self.tag.attributes.iter().map(|(name, _)| *name).collect();
-        let inherited = self.scope.declarations();
-        let inherited = inherited.iter().filter(|(name, _)| !declared.contains(&**name));
-        self.write(&mut writer, inherited.map(|(name, value)| (&**name, *value)));
+        self.write(&mut writer, &[]);
         writer.into_canonical()
     }
 
-    /// Writes the element with the attributes `more` added to its own.
-    fn write<'b>(&'b self, writer: &mut XmlWriter, more: impl Iterator<Item = (&'b str, &'b str)>) {
-        let own = self.tag.attributes.iter().map(|(name, value)| (*name, &**value));
-        writer.open_foreign(self.tag.qname, own.chain(more));
+    /// Writes the element in a place where `outer` is declared.
+    fn write(&self, writer: &mut XmlWriter, outer: &[Attribute]) {
+        let declared = self.scope.iter().filter(|declared| !outer.contains(declared));
+        let attributes = self.attributes.iter().chain(declared);
+        writer.open_foreign(&self.qname, attributes.map(|(name, value)| (&**name, &**value)));
         for content in &self.content {
             match content {
-                Content::Element(element) => element.write(writer, std::iter::empty()),
+                Content::Element(element) => element.write(writer, &self.scope),
                 Content::Text(text) => writer.text(text),
             }
         }

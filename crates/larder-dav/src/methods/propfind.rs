@@ -180,7 +180,7 @@ fn parse(body: &[u8], is_windows: bool) -> Result<RequestedProps, Failure> {
 }
 
 /// Adds the properties that `prop` names. Live ones that are there already are not repeated.
-pub(crate) fn add(asked: &mut RequestedProps, prop: &Element<'_>) -> Result<(), Failure> {
+pub(crate) fn add(asked: &mut RequestedProps, prop: &Element) -> Result<(), Failure> {
     let known: Vec<LiveProp> = asked.live().collect();
     for Element { name, .. } in prop.children() {
         let tag = asked.names.add(name)?;

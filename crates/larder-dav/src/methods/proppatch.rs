@@ -73,7 +73,7 @@ const TOO_LARGE: Step = Step::Refused(StatusCode::INSUFFICIENT_STORAGE, None);
 const DEPENDENT: Step = Step::Refused(StatusCode::FAILED_DEPENDENCY, None);
 
 /// Returns the changes that the request body lists, in document order, for a resource called `name`.
-fn changes(root: &Element<'_>, names: &mut Names, name: Option<&Name>) -> Result<Vec<Change>, Failure> {
+fn changes(root: &Element, names: &mut Names, name: Option<&Name>) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
     for instruction in root.children() {
         let set = instruction.is_dav("set");
@@ -90,7 +90,7 @@ fn changes(root: &Element<'_>, names: &mut Names, name: Option<&Name>) -> Result
     Ok(changes)
 }
 
-fn setting(property: &Element<'_>, own_name: Option<&Name>) -> Step {
+fn setting(property: &Element, own_name: Option<&Name>) -> Step {
     let name = &property.name;
     let text = property.text();
     let text = text.trim();

@@ -42,13 +42,13 @@ impl Condition {
     ///
     /// # Errors
     /// 400 for an unknown operator, a wrong value, and too many conditions.
-    pub(super) fn of(clause: &Element<'_>) -> Result<Self, Failure> {
+    pub(super) fn of(clause: &Element) -> Result<Self, Failure> {
         Self::inside(clause, &mut 0).map(Self::All)
     }
 
     /// Parses the children of an element. `count` is the number of conditions so far.
-    fn inside(element: &Element<'_>, count: &mut usize) -> Result<Vec<Self>, Failure> {
-        let parse = |child: &Element<'_>| {
+    fn inside(element: &Element, count: &mut usize) -> Result<Vec<Self>, Failure> {
+        let parse = |child: &Element| {
             *count += 1;
             if *count > CONDITIONS_MAX {
                 return Err(Failure::bad_request(format!("expected at most {CONDITIONS_MAX} conditions")));
@@ -65,7 +65,7 @@ impl Condition {
         element.children().map(parse).collect()
     }
 
-    fn comparison(operator: &str, element: &Element<'_>) -> Option<Self> {
+    fn comparison(operator: &str, element: &Element) -> Option<Self> {
         // Clients differ in the namespaces.
         let property = element.dav_child("prop")?.children().next()?.name.local();
         let literal = element.dav_child("literal")?.text();

@@ -59,8 +59,8 @@ fn parse(body: &[u8]) -> Result<RequestedProps, Failure> {
         std::str::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(source)?;
     let rules = root.children().filter(|child| is_named(child, "filter-rules"));
-    let rules: Vec<&Element<'_>> = rules.flat_map(Element::children).collect();
-    let is_known = |rule: &&Element<'_>| is_named(rule, "favorite") && rule.text().trim() == "1";
+    let rules: Vec<&Element> = rules.flat_map(Element::children).collect();
+    let is_known = |rule: &&Element| is_named(rule, "favorite") && rule.text().trim() == "1";
     if !is_named(&root, "filter-files") || rules.is_empty() || !rules.iter().all(is_known) {
         return Err(Failure::new(StatusCode::FORBIDDEN, "the only supported report is that of favourites"));
     }
@@ -71,7 +71,7 @@ fn parse(body: &[u8]) -> Result<RequestedProps, Failure> {
     Ok(asked)
 }
 
-fn is_named(element: &Element<'_>, local: &str) -> bool {
+fn is_named(element: &Element, local: &str) -> bool {
     element.name.ns() == OWNCLOUD && element.name.local() == local
 }
 
