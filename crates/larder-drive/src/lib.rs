@@ -43,7 +43,7 @@ pub use components::{Components, DriveParts, DriveSettings};
 pub use device_rules::{DeviceRules, FilteredCatalog, NodePath, Placements, Subtree};
 pub use drive::copy::{Copier, CopyDepth};
 pub use drive::filtered::RulesUpdate;
-pub use drive::hashes::{HashingLeft, store_hash};
+pub use drive::hashes::store_hash;
 pub use drive::held::HeldStates;
 pub use drive::local_state::LocalState;
 pub use drive::project_drives::ProjectSettings;

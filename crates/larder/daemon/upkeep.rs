@@ -7,7 +7,6 @@ use crate::control::handlers::Operator;
 use crate::drive::open_drive::OpenDrive;
 use crate::http::counts::HttpCounts;
 use larder_core::{Error, Result};
-use larder_drive::HashingLeft;
 use larder_drive::maintenance::GcReport;
 use larder_team::ServerTask;
 use std::sync::Arc;
@@ -53,7 +52,7 @@ pub fn start(operator: &Arc<Operator>, counts: Option<&Arc<HttpCounts>>) -> Vec<
         tasks.push(tokio::spawn(sweep_hourly(operator.clone())));
         tasks.push(tokio::spawn(work_slowly(operator.clone(), OpenDrive::sort_ahead, || false)));
         let mut traffic = Traffic::new(counts.clone());
-        let hash = |opened: &OpenDrive| opened.drive.hash_contents() != HashingLeft::More;
+        let hash = |opened: &OpenDrive| opened.drive.hash_contents();
         tasks.push(tokio::spawn(work_slowly(operator.clone(), hash, move || traffic.is_heavy())));
         tasks.push(tokio::spawn(scheduled::run(operator.clone())));
     }

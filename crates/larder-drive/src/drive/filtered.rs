@@ -46,6 +46,7 @@ impl Drive {
             file_counter: self.file_counter.clone(),
             sorted: self.sorted.clone(),
             hashes: self.hashes.clone(),
+            unfinished_hashes: self.unfinished_hashes.clone(),
             names: self.names.clone(),
             recent: self.recent.clone(),
             authors: self.authors.clone(),

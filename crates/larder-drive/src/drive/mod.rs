@@ -37,7 +37,7 @@ use crate::names::SearchableNames;
 use crate::privileges::{Privileges, RestoredPrivileges};
 use crate::{Actor, Components, Door, DriveParts, DriveSettings, KeyedLocks};
 use file_counter::FileCounter;
-use hashes::ContentHashes;
+use hashes::{ContentHasher, ContentHashes};
 use larder_core::{OpId, Result};
 use larder_protocol::QuotaSpace;
 use larder_store::{Catalog, CatalogChange, Commit, Committed, Durability, Expect, Op};
@@ -101,6 +101,8 @@ pub struct Drive {
     file_counter: Arc<FileCounter>,
     sorted: Arc<SortedFolders>,
     hashes: Arc<ContentHashes>,
+    /// The hashes for which a request had too little time, the latest first.
+    unfinished_hashes: Arc<Mutex<Vec<ContentHasher>>>,
     names: Arc<SearchableNames>,
     recent: Arc<RecentFiles>,
     authors: Arc<Authors>,
@@ -200,6 +202,7 @@ impl Drive {
             file_counter,
             sorted,
             hashes,
+            unfinished_hashes: Arc::default(),
             names,
             recent,
             authors,

@@ -1,9 +1,7 @@
 //! Tests the hashes of long files: they are those of the present bytes, and survive a restart.
 
 use larder_core::{ChunkId, ErrorKind, Head, Manifest, Name, NodeContent, NodeId, NodeKind, Timestamp};
-use larder_drive::{
-    Actor, Clock, CopyDepth, Door, Drive, DriveParts, DriveSettings, HashingLeft, WriteTarget,
-};
+use larder_drive::{Actor, Clock, CopyDepth, Door, Drive, DriveParts, DriveSettings, WriteTarget};
 use larder_store::catalog::{NewNode, RawTable, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{ChunkStore, Durability, KvCatalog, Op};
@@ -116,7 +114,7 @@ impl Server {
 
     /// Gives the server time until it has nothing left to do.
     fn work(&self) {
-        while self.drive.hash_contents() != HashingLeft::Nothing {}
+        while !self.drive.hash_contents() {}
     }
 
     /// Returns the number of contents about which something is stored.
@@ -152,21 +150,15 @@ fn long_files_get_the_hash_of_their_present_bytes() {
 }
 
 #[test]
-fn a_hash_is_continued_after_a_restart() {
+fn files_get_their_hashes_also_after_a_restart() {
     let server = Server::new();
     server.put("whole", &Random::new(2).bytes(2 * MIB));
     server.work();
     let whole = server.hash("whole");
     assert!(whole.is_some());
-    let (first, sparse) = server.put_sparse("sparse", 600);
-    while server.stored() < 2 {
-        server.drive.hash_contents();
-    }
-    assert_eq!(server.hash("sparse"), None, "only its start was hashed");
+    let (_, sparse) = server.put_sparse("sparse", 100);
     let server = server.restarted();
-    assert_eq!(server.hash("whole"), whole);
-    // A server that began again would need this chunk.
-    server.chunks.sweep(|id| *id != first);
+    assert_eq!(["whole", "sparse"].map(|file| server.hash(file)), [whole, None]);
     server.work();
     assert_eq!(server.hash("sparse"), Some(sparse));
 }
@@ -214,7 +206,7 @@ fn a_request_can_compute_a_hash() {
 }
 
 #[test]
-fn long_contents_of_which_little_was_sent_get_little_time() {
+fn very_long_contents_get_no_time_unless_a_client_asks() {
     let mut random = Random::seeded();
     let chunk = random.bytes(MIB);
     for id in [ChunkId::HOLE, ChunkId::UNWRITTEN, ChunkId::of(&chunk)] {
@@ -224,17 +216,9 @@ fn long_contents_of_which_little_was_sent_get_little_time() {
         let mut long = Manifest::default();
         (0..16 << 10).for_each(|_| long.push(id, MIB as u64));
         server.create("long", &long);
-        let mut left = HashingLeft::More;
-        while left == HashingLeft::More {
-            left = server.drive.hash_contents();
-        }
-        assert_eq!((left, server.hash("long")), (HashingLeft::Repeats, None));
-        // The next pause ends it for a while.
         let film = random.bytes(3 * MIB);
         server.put("film", &film);
-        while server.hash("film").is_none() {
-            server.drive.hash_contents();
-        }
+        server.work();
         assert_eq!((server.hash("film"), server.hash("long")), (Some(ChunkId::of(&film)), None));
     }
 }

@@ -4,8 +4,8 @@ mod held;
 
 use larder_core::{ChunkId, DrivePath, ErrorKind, Name, NodeId, ProjectNumber, Result, Timestamp};
 use larder_drive::{
-    Actor, Allocate, Clock, CopyDepth, Door, Drive, DriveParts, DriveSettings, HashingLeft, ListStart,
-    LockRequest, OpenFlags, ProjectSettings, SeenBy, SharedQuota, SortBy, SortOrder, WriteTarget,
+    Actor, Allocate, Clock, CopyDepth, Door, Drive, DriveParts, DriveSettings, ListStart, LockRequest,
+    OpenFlags, ProjectSettings, SeenBy, SharedQuota, SortBy, SortOrder, WriteTarget,
 };
 use larder_store::catalog::record_keys::settings::KNOWN_TIME;
 use larder_store::catalog::{RawTable, Unlink};
@@ -335,7 +335,7 @@ fn a_copy_in_another_project_has_the_hash_of_its_source() {
     let server = Server::new();
     let film = Random::new(1).bytes(2 << 20);
     let folder = server.make_trip(&film);
-    while server.home.hash_contents() != HashingLeft::Nothing {}
+    while !server.home.hash_contents() {}
     server.copy(folder).expect("the folder is copied");
     let copy = server.photos.resolve(&DrivePath::parse("/copy/film").expect("the path is valid"));
     let copy = copy.expect("the file was copied");

@@ -5,7 +5,7 @@ use crate::support::{Answer, World, actor, name, random};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_core::{ChunkId, Manifest, NodeId};
-use larder_drive::{CopyDepth, HashingLeft, LockRequest};
+use larder_drive::{CopyDepth, LockRequest};
 use larder_store::Op;
 use larder_team::Caller;
 use serde_json::{Value, json};
@@ -77,7 +77,7 @@ fn long_files_show_the_hash_of_their_present_content() {
     let world = World::new();
     let vic = caller(&world, "vic");
     let hash_of = |file: &str| read(&world, &vic, &format!("files/{file}"))["hash"].clone();
-    let work = || while world.drive.hash_contents() != HashingLeft::Nothing {};
+    let work = || while !world.drive.hash_contents() {};
     let [old, new] = [5 << 20, 3 << 20].map(random);
     let [old_hash, new_hash] = [&old, &new].map(|bytes| json!(ChunkId::of(bytes).to_string()));
     let film = world.put(ROOT, "film", &old);

@@ -4,7 +4,7 @@
 //! left out: the server was not running, or could not read them.
 
 use super::content_hasher::needs_record;
-use super::{HashRecord, commit};
+use super::{commit, stored_hash};
 use crate::Clock;
 use larder_core::{Cursor, ErrorKind, Head, Node, NodeId, Result};
 use larder_store::catalog::{OldVersion, RawTable};
@@ -14,6 +14,9 @@ use std::time::Duration;
 
 /// Nodes, changes, versions or hashes that are read in one step, which takes up to some milliseconds.
 const PAGE: usize = 256;
+/// The longest file that is hashed without a request, in bytes: 2 s of a core. A few hundred bytes can
+/// describe a content that takes days, with holes or by naming a chunk again and again.
+const UNASKED_MAX_BYTES: u64 = 4 << 30;
 /// The most files that wait. They take some 300 KB.
 const WAITING_MAX: usize = 10_000;
 /// Interval between the starts of passes.
@@ -69,6 +72,11 @@ impl HashBacklog {
         self.go_on(catalog, clock)
     }
 
+    /// Returns true if no file waits.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// Takes the smallest file that waits. Its content may have changed since.
     pub(super) fn take(&mut self) -> Option<NodeId> {
         self.waiting.pop_first().map(|(_, node)| node)
@@ -78,7 +86,7 @@ impl HashBacklog {
     ///
     /// # Errors
     /// Errors of the catalog.
-    pub(super) fn look_at(&mut self, catalog: &dyn Catalog, node: NodeId) -> Result<()> {
+    fn look_at(&mut self, catalog: &dyn Catalog, node: NodeId) -> Result<()> {
         match catalog.node(node) {
             // It was deleted for good since, or is damaged, which must not stop the others.
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => Ok(()),
@@ -93,7 +101,7 @@ impl HashBacklog {
         }
         // A deleted file is looked at again if it is restored.
         let is_visible = node.nlink > 0 && !node.draft;
-        if !is_visible || matches!(HashRecord::of(catalog, head)?, Some(HashRecord::Whole(_))) {
+        if !is_visible || !is_wanted(catalog, head)? {
             return Ok(());
         }
         self.waiting.insert((head.size_bytes, node.id));
@@ -132,6 +140,11 @@ impl HashBacklog {
         }
         Ok(false)
     }
+}
+
+/// Returns true if a content should be hashed in the background.
+pub(super) fn is_wanted(catalog: &dyn Catalog, head: &Head) -> Result<bool> {
+    Ok(needs_record(head) && head.size_bytes <= UNASKED_MAX_BYTES && stored_hash(catalog, head)?.is_none())
 }
 
 /// Returns the node that may have another content after a change.
@@ -211,7 +224,7 @@ impl Pass {
         if !ops.is_empty() {
             // If one of the contents comes back at this moment, the change feed shows it, and it is hashed
             // again.
-            commit(catalog, clock.now(), Vec::new(), ops)?;
+            commit(catalog, clock.now(), ops)?;
         }
         self.compared = page.last().map(|(key, _)| key.clone());
         Ok(page.len() < PAGE)
@@ -320,7 +333,7 @@ mod tests {
             let id = node.id;
             let name = Name::new(name).expect("the name is valid");
             let ops = vec![Op::Create { parent: NodeId::ROOT, name, node: Box::new(node) }];
-            commit(&catalog, clock.now(), Vec::new(), ops).expect("the file is created");
+            commit(&catalog, clock.now(), ops).expect("the file is created");
             id
         });
         // The change feed is read first, and then the node with the lowest id.

@@ -6,73 +6,59 @@
 //!
 //! A content that only a device has gets the hash that the device has reported.
 //!
-//! - `blocks` hashes bytes, and its state can be stored.
-//! - `content_hasher` reads a content for that.
+//! To hash each file in its commit would make every durable answer wait, although few clients ask for hashes.
+//!
+//! - `content_hasher` reads a content and hashes it.
 //! - `backlog` finds files without a hash, and removes hashes that are not needed any more.
-//! - `background` does all that in short steps.
-//! - `hashed_chunks` knows which chunks were hashed recently: few bytes can describe very long contents.
+//! - `background` does both in short steps.
 
 mod background;
 mod backlog;
-mod blocks;
 mod content_hasher;
-mod hashed_chunks;
-
-pub use background::HashingLeft;
 
 pub(crate) use background::ContentHashes;
+pub(super) use content_hasher::ContentHasher;
 
 use super::Drive;
-use blocks::HashedBlocks;
-use content_hasher::{ContentHasher, needs_record, next_part};
+use content_hasher::{needs_record, next_part};
 use larder_core::{ChunkId, Error, ErrorKind, Head, ManifestCursor, Result, Timestamp, stop};
 use larder_store::catalog::{HeldContent, RawTable};
-use larder_store::{Catalog, Commit, Durability, Expect, Op};
+use larder_store::{Catalog, Commit, Durability, Op};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
 /// The longest time for which a request computes a hash. Most files of 10 GB take less.
 const REQUEST_TIME: Duration = Duration::from_secs(10);
+/// The most contents of a project whose hashing a later request can continue.
+const UNFINISHED_MAX: usize = 8;
 
 /// What is stored about a long content.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 enum HashRecord {
     /// The hash.
     Whole(ChunkId),
-    /// The hashes of the first blocks, from which a later process goes on.
-    Begun(HashedBlocks),
 }
 
-impl HashRecord {
-    /// Returns the record of a content. A damaged one counts as missing, because it can be computed again.
-    fn of(catalog: &dyn Catalog, head: &Head) -> Result<Option<Self>> {
-        match catalog.record(RawTable::Hashes, &head.digest()) {
-            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(None),
-            value => Ok(value?.as_deref().and_then(Self::decode)),
-        }
-    }
-
-    fn decode(value: &[u8]) -> Option<Self> {
-        postcard::from_bytes(value).ok()
-    }
-
-    /// Returns the operation that stores this about a content.
-    fn store(&self, head: &Head) -> Op {
-        let value = postcard::to_stdvec(self).expect("plain records always encode");
-        Op::SetRecord { table: RawTable::Hashes, key: head.digest().to_vec(), value: Some(value) }
-    }
+/// Returns the stored hash of a content. Any other record counts as missing: the hash can be computed again.
+fn stored_hash(catalog: &dyn Catalog, head: &Head) -> Result<Option<ChunkId>> {
+    let value = match catalog.record(RawTable::Hashes, &head.digest()) {
+        Err(error) if error.kind() == ErrorKind::Corrupt => None,
+        value => value?,
+    };
+    Ok(value.and_then(|value| postcard::from_bytes(&value).ok()).map(|HashRecord::Whole(hash)| hash))
 }
 
 /// Returns the operation that stores the hash of a content, for a commit to the project that has the content.
 /// Returns `None` if the head has the hash itself.
 pub fn store_hash(head: &Head, hash: ChunkId) -> Option<Op> {
-    needs_record(head).then(|| HashRecord::Whole(hash).store(head))
+    let value = Some(postcard::to_stdvec(&HashRecord::Whole(hash)).expect("plain records always encode"));
+    needs_record(head).then(|| Op::SetRecord { table: RawTable::Hashes, key: head.digest().to_vec(), value })
 }
 
 impl Drive {
     /// Returns the BLAKE3 hash of a content of this project, or `None` if it is not known. A server knows it
-    /// for contents of up to some 100 KiB at once, and for others some time after their commit. Before that,
-    /// it is the one that a device has reported, if the device holds the content.
+    /// for contents of up to some 100 KiB at once, and for those of up to 4 GiB some time after their commit.
+    /// Otherwise it is the one that a device has reported, if the device holds the content.
     ///
     /// # Errors
     /// Errors of the index; `Corrupt` for a damaged record of a held content.
@@ -88,10 +74,7 @@ impl Drive {
         if let Some(hash) = head.content_hash() {
             return Ok(Some(hash));
         }
-        Ok(match HashRecord::of(self.catalog(), head)? {
-            Some(HashRecord::Whole(hash)) => Some(hash),
-            Some(HashRecord::Begun(_)) | None => None,
-        })
+        stored_hash(self.catalog(), head)
     }
 
     /// Does the same as [`Drive::content_hash`], but computes a hash that is not known. Returns `None` if
@@ -101,26 +84,28 @@ impl Drive {
     /// `Unavailable` if it takes more than some seconds, or if the caller was stopped: another call goes on
     /// from there. Errors of the store.
     pub fn computed_hash(&self, head: &Head) -> Result<Option<ChunkId>> {
-        let Some(mut hashing) = ContentHasher::begin(self.catalog(), head)? else {
+        if !needs_record(head) || self.verified_hash(head)?.is_some() {
             return self.content_hash(head);
-        };
+        }
+        let begun = self.unfinished_hashes.lock().extract_if(.., |hashing| hashing.head == *head).next();
+        let mut hashing = begun.map_or_else(|| ContentHasher::new(head), Ok)?;
         let until = Instant::now() + REQUEST_TIME;
-        while Instant::now() < until {
-            stop::check()?;
-            let record = match hashing.step(self.chunks()) {
+        while Instant::now() < until && stop::check().is_ok() {
+            let hash = match hashing.step(self.chunks()) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => {
                     return self.content_hash(head);
                 }
-                record => record?,
+                hash => hash?,
             };
-            let Some(record) = record else { continue };
-            if let Err(error) = hashing.store(self.catalog(), self.now(), &record) {
+            let Some(hash) = hash else { continue };
+            if let Err(error) = commit(self.catalog(), self.now(), Vec::from_iter(store_hash(head, hash))) {
                 tracing::debug!(%error, "hash not stored");
             }
-            if let HashRecord::Whole(hash) = record {
-                return Ok(Some(hash));
-            }
+            return Ok(Some(hash));
         }
+        let mut unfinished = self.unfinished_hashes.lock();
+        unfinished.insert(0, hashing);
+        unfinished.truncate(UNFINISHED_MAX);
         Err(Error::unavailable("the server is still computing the hash of the file"))
     }
 
@@ -136,7 +121,7 @@ impl Drive {
         while Instant::now() < until {
             stop::check()?;
             match next_part(&mut trail, done_bytes, self.chunks()) {
-                Ok(Some((_, bytes))) => {
+                Ok(Some(bytes)) => {
                     visit(&bytes);
                     done_bytes += bytes.len() as u64;
                 }
@@ -150,7 +135,7 @@ impl Drive {
 }
 
 /// Changes records about hashes. A power cut may undo it, because they can be computed again.
-fn commit(catalog: &dyn Catalog, at: Timestamp, expect: Vec<Expect>, ops: Vec<Op>) -> Result<()> {
+fn commit(catalog: &dyn Catalog, at: Timestamp, ops: Vec<Op>) -> Result<()> {
     let durability = Durability::Process;
-    catalog.commit(Commit { at, op_id: None, expect, ops, durability }).map(drop)
+    catalog.commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability }).map(drop)
 }
