@@ -5,11 +5,10 @@ mod schedules;
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::contender::{Kind, Server};
 use crate::http::{Body, Http, run_concurrently, run_on};
-use crate::machine::pause;
 use crate::options::Options;
 use crate::table::{Table, p99};
 use crate::work_upload::field;
@@ -26,12 +25,6 @@ const FILLERS: usize = 4 * CLIENTS;
 const BATCH: usize = 100;
 /// The number of different sizes of these files.
 const SIZES: usize = 16;
-/// The longest wait until the server has sorted the folder: this, and [`SORT_WAIT_EACH`] for each file.
-const SORT_WAIT: Duration = Duration::from_secs(30);
-/// See [`SORT_WAIT`].
-const SORT_WAIT_EACH: Duration = Duration::from_micros(500);
-/// How often the server is asked whether it has.
-const SORT_POLL: Duration = Duration::from_secs(1);
 /// The most requests for the first page of an order. Each reads the folder for 10 s at most.
 const FIRST_MAX: usize = 60;
 /// Longer pages between two that are measured, so that these are everywhere in the folder.
@@ -94,10 +87,6 @@ fn pages(options: &Options, table: &mut Table) -> io::Result<()> {
     let seconds = begun.elapsed().as_secs_f64();
     table.note(format!("pages: the folder had {names} files, which were added in {seconds:.0} s"));
     let mut http = Http::connect(&server)?;
-    match until_sorted(&mut http, names)? {
-        Some(seconds) => table.record("page_ready", "larder", seconds),
-        None => table.note("pages: the server had not sorted the folder before the first one".into()),
-    }
     options.settle()?;
     for (row, sort) in [("page_first_size", "size"), ("page_first_time", "modified_at")] {
         table.record(row, "larder", 1000.0 * first_page(&mut http, &listing(sort, "asc"))?);
@@ -145,21 +134,6 @@ fn fill_folder(server: &Server, names: usize) -> io::Result<()> {
 fn addition(number: usize) -> String {
     let content = "AAAA".repeat(number % SIZES);
     format!("{{\"op\":\"add\",\"path\":\"{FOLDER}/{number:07}\",\"content\":\"{content}\"}}")
-}
-
-/// Waits until the server has sorted as many files as the folder has. Returns the seconds, or `None` if that
-/// takes too long.
-fn until_sorted(http: &mut Http, names: usize) -> io::Result<Option<f64>> {
-    let begun = Instant::now();
-    while begun.elapsed() < SORT_WAIT + SORT_WAIT_EACH * names as u32 {
-        let metrics = http.read_text("/metrics")?;
-        let sorted = metrics.lines().find_map(|line| line.strip_prefix("larder_sorted_entries "));
-        if sorted.and_then(|count| count.parse::<usize>().ok()).is_some_and(|count| count >= names) {
-            return Ok(Some(begun.elapsed().as_secs_f64()));
-        }
-        pause(SORT_POLL);
-    }
-    Ok(None)
 }
 
 /// Requests the first page until it comes, and returns the seconds. The server answers with 503 while it

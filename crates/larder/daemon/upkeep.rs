@@ -1,6 +1,6 @@
 //! Periodic maintenance of a long-running process: garbage collection, checkpoints, and further attempts to
-//! store what its mounts could not store. A server also removes expired records, sorts large folders, and
-//! hashes long files. `scheduled` runs the tasks that admins have scheduled.
+//! store what its mounts could not store. A server also removes expired records and hashes long files.
+//! `scheduled` runs the tasks that admins have scheduled.
 
 use super::{reports, scheduled};
 use crate::control::handlers::Operator;
@@ -25,9 +25,9 @@ const COLLECTION_PAUSE: Duration = Duration::from_secs(1);
 const COLLECTION_SHARE: u32 = 4;
 /// Interval at which a server removes expired records and deleted projects.
 const SWEEP_PERIOD: Duration = Duration::from_secs(3600);
-/// Interval at which a server looks for changes in large folders, and for new contents.
+/// Interval at which a server looks for new contents.
 const LOOK_PERIOD: Duration = Duration::from_secs(2);
-/// After each part of sorting, hashing or removing records, the pause is this many times as long as the part.
+/// After each part of hashing or removing records, the pause is this many times as long as the part.
 /// So this work takes at most a quarter of a processor core.
 const PAUSE_SHARE: u32 = 3;
 /// Clients that move more bytes in a second need the processor themselves, and hashing pauses for
@@ -40,8 +40,8 @@ const UNSAVED_SHARE: u32 = 10;
 /// Interval at which the store is asked whether a checkpoint is due because of its age.
 const CHECKPOINT_CHECK: Duration = Duration::from_secs(60);
 
-/// Starts the upkeep. A server, which has `counts`, also removes expired records, sorts large folders, hashes
-/// long files, and runs scheduled tasks.
+/// Starts the upkeep. A server, which has `counts`, also removes expired records, hashes long files, and runs
+/// scheduled tasks.
 pub fn start(operator: &Arc<Operator>, counts: Option<&Arc<HttpCounts>>) -> Vec<JoinHandle<()>> {
     let mut tasks = vec![tokio::spawn(collect_daily(operator.clone(), counts.is_some()))];
     tasks.push(tokio::spawn(collect_when_short(operator.clone())));
@@ -50,10 +50,7 @@ pub fn start(operator: &Arc<Operator>, counts: Option<&Arc<HttpCounts>>) -> Vec<
     tasks.push(tokio::spawn(reports::run(operator.clone())));
     if let Some(counts) = counts {
         tasks.push(tokio::spawn(sweep_hourly(operator.clone())));
-        tasks.push(tokio::spawn(work_slowly(operator.clone(), OpenDrive::sort_ahead, || false)));
-        let mut traffic = Traffic::new(counts.clone());
-        let hash = |opened: &OpenDrive| opened.drive.hash_contents();
-        tasks.push(tokio::spawn(work_slowly(operator.clone(), hash, move || traffic.is_heavy())));
+        tasks.push(tokio::spawn(hash_slowly(operator.clone(), Traffic::new(counts.clone()))));
         tasks.push(tokio::spawn(scheduled::run(operator.clone())));
     }
     tasks
@@ -114,18 +111,13 @@ async fn sweep_part(operator: &Arc<Operator>, part: fn(&OpenDrive) -> Result<boo
     })
 }
 
-/// Does work that no client waits for. `step` does a part of it in some milliseconds, and returns true when
-/// the rest can wait for [`LOOK_PERIOD`]. While `is_busy` returns true, all pauses are that long.
-async fn work_slowly(
-    operator: Arc<Operator>,
-    step: fn(&OpenDrive) -> bool,
-    mut is_busy: impl FnMut() -> bool,
-) {
+/// Hashes long files, for some milliseconds at a time.
+async fn hash_slowly(operator: Arc<Operator>, mut traffic: Traffic) {
     loop {
         let operator = operator.clone();
         let started = Instant::now();
-        let can_wait = tokio::task::spawn_blocking(move || step(operator.opened())).await;
-        let waits = is_busy() || can_wait.unwrap_or(true);
+        let can_wait = tokio::task::spawn_blocking(move || operator.opened().drive.hash_contents()).await;
+        let waits = traffic.is_heavy() || can_wait.unwrap_or(true);
         let pause = if waits { LOOK_PERIOD } else { started.elapsed() * PAUSE_SHARE };
         tokio::time::sleep(pause).await;
     }

@@ -197,12 +197,6 @@ impl OpenDrive {
         Ok(collected)
     }
 
-    /// Sorts large folders for a while, as [`Drive::sort_ahead`] does. Returns true when nothing is left to
-    /// do for now. An encrypted drive sorts only on request, because the files for that are not encrypted.
-    pub fn sort_ahead(&self) -> bool {
-        self.settings.encryption_key.is_some() || self.drive.sort_ahead()
-    }
-
     /// Returns the data directory.
     pub fn data(&self) -> &Path {
         &self.settings.data
@@ -314,42 +308,4 @@ fn read_key(path: &Path) -> Result<[u8; 32]> {
     }
     let key = hex::bytes(text.trim()).and_then(|key| key.try_into().ok());
     key.ok_or_else(|| wrong("does not hold 64 hexadecimal digits"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Config;
-    use crate::config::options::Common;
-    use larder_core::NodeId;
-    use larder_drive::{Actor, Door};
-    use larder_store::Durability;
-    use larder_testkit::million;
-    use std::fs::Permissions;
-
-    #[test]
-    fn an_encrypted_drive_sorts_no_folder_without_a_request() {
-        let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let key = folder.path().join("key");
-        std::fs::write(&key, "0123456789abcdef".repeat(4)).expect("the key file is written");
-        std::fs::set_permissions(&key, Permissions::from_mode(0o600)).expect("the mode is set");
-        for (name, encryption_key) in [("plain", None), ("encrypted", Some(key))] {
-            let is_encrypted = encryption_key.is_some();
-            let data = Some(folder.path().join(name));
-            let options = Common { data, encryption_key, ..Common::default() };
-            let settings = Config::default().store(&options).expect("the settings are valid");
-            let opened = OpenDrive::open(&settings).expect("the drive opens");
-            let ops =
-                million::batches(opened.drive.catalog(), NodeId::ROOT).next().expect("there is a batch");
-            let actor = Actor::new(Door::Api, 0, 0, "ann");
-            let committed = opened.drive.commit(&actor, Vec::new(), ops, Durability::Process);
-            committed.expect("the files are created");
-            // It does not begin in a round in which it finds many changes.
-            for _ in 0..2 {
-                while !opened.sort_ahead() {}
-            }
-            assert_eq!(opened.drive.sorted_entries() == 0, is_encrypted);
-            opened.close().expect("the drive is closed");
-        }
-    }
 }

@@ -1,13 +1,11 @@
 //! Files over the REST API of a running server: content as WebDAV serves it, hashes, and events over a
 //! WebSocket and by the examples.
 
-use crate::support::mount::{dav, drive_in};
 use crate::support::server::{LineProcess, Place, Server};
 use crate::support::websocket::WebSocket;
 use crate::support::{lacking, skip, soon};
-use larder_core::{ChunkId, NodeId};
-use larder_store::Durability;
-use larder_testkit::{Random, million};
+use larder_core::ChunkId;
+use larder_testkit::Random;
 use serde_json::json;
 use std::path::Path;
 use std::process::Command;
@@ -57,23 +55,6 @@ fn content_over_rest_is_that_of_webdav() {
     let folder = get("/api/projects/home/files/", "Accept", "*/*");
     assert_eq!((folder.status, folder.header("location")), (303, Some("?meta")));
     server.stop();
-    place.assert_no_panic();
-}
-
-#[test]
-fn a_server_sorts_large_folders_before_a_client_asks() {
-    let place = Place::new();
-    assert!(place.start().stop().success());
-    let drive = drive_in(&place.data());
-    let ops = million::batches(drive.catalog(), NodeId::ROOT).next().expect("there is a batch");
-    let expected = format!("larder_sorted_entries {}", ops.len());
-    drive.commit(&dav(), Vec::new(), ops, Durability::Power).expect("the files are created");
-    drop(drive);
-
-    let server = place.start();
-    let metrics = || server.client().ok("GET", "/metrics", &[], b"").text();
-    assert!(soon(|| metrics().lines().any(|line| line == expected)), "{}", metrics());
-    assert!(server.stop().success());
     place.assert_no_panic();
 }
 

@@ -179,8 +179,7 @@ impl Drive {
         let is_own = parts.catalog.outbox().is_none();
         let authors = Arc::new(Authors::new(settings.local_name, is_own));
         let own_catalog = is_own.then(|| parts.catalog.clone());
-        if let Some(catalog) = &own_catalog {
-            sorted.note_opened(catalog);
+        if is_own {
             hashes.note_opened(&parts);
         }
         Ok(Self {

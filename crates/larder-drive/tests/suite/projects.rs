@@ -355,21 +355,3 @@ fn folders_with_one_id_in_two_projects_are_sorted_apart() {
         assert_eq!(page.items.len(), count);
     }
 }
-
-#[test]
-fn sorted_folders_of_a_closed_project_take_no_room() {
-    let server = Server::new();
-    let ops = million::batches(server.photos.catalog(), ROOT).next().expect("there is a batch");
-    let committed = server.photos.commit(&server.actor, Vec::new(), ops, Durability::Process);
-    committed.expect("the files are created");
-    let sorted = || {
-        // It does not begin in a round in which it finds many changes.
-        for _ in 0..2 {
-            while !server.home.sort_ahead() {}
-        }
-        server.home.sorted_entries()
-    };
-    assert!(sorted() > 0);
-    drop(server.photos);
-    assert_eq!(sorted(), 0);
-}

@@ -36,15 +36,6 @@ impl Server {
         Self { drive, actor: Actor::new(Door::Api, 0, 0, "ann"), faults }
     }
 
-    /// Gives the server time to sort large folders. Returns the number of their entries.
-    fn sort_ahead(&self) -> usize {
-        // It does not begin in a round in which it finds many changes.
-        for _ in 0..2 {
-            while !self.drive.sort_ahead() {}
-        }
-        self.drive.sorted_entries()
-    }
-
     fn commit(&self, ops: Vec<Op>) {
         let committed = self.drive.commit(&self.actor, Vec::new(), ops, Durability::Process);
         committed.expect("the change is committed");
@@ -132,15 +123,17 @@ fn a_change_is_in_the_next_page() {
 }
 
 #[test]
-fn only_large_folders_are_sorted_before_a_client_asks() {
+fn a_large_folder_is_read_once_for_all_orders() {
     let server = Server::new();
-    let mut ops = million::batches(server.drive.catalog(), ROOT).next().expect("there is a batch");
+    let ops = million::batches(server.drive.catalog(), ROOT).next().expect("there is a batch");
     let count = ops.len();
-    let last = ops.split_off(count - 1);
     server.commit(ops);
-    assert_eq!(server.sort_ahead(), 0, "to read so few takes little time");
-    server.commit(last);
-    assert_eq!(server.sort_ahead(), count);
+    let names = || server.drive.count_names(ROOT, 10).expect("the folder is readable");
+    assert_eq!(names(), None);
+    server.page(SortOrder { by: SortBy::Size, is_descending: true }, ListStart::First);
+    let name = Name::new(million::text(7)).expect("the name is valid");
+    server.commit(vec![Op::Unlink { parent: ROOT, name, what: Unlink::File }]);
+    assert_eq!((names(), server.drive.sorted_entries()), (Some(count - 1), count - 1));
     for by in ORDERS {
         // The change feed and one file are read. The whole folder would take ten calls.
         server.faults.fail(StoreCall::Read, 4, u64::MAX, ErrorKind::Internal);
@@ -152,24 +145,11 @@ fn only_large_folders_are_sorted_before_a_client_asks() {
 }
 
 #[test]
-fn sorted_folders_take_no_room_once_they_are_deleted() {
-    let server = Server::new();
-    let name = Name::new("photos").expect("the name is valid");
-    let folder = server.drive.make_folder(&server.actor, ROOT, name.clone(), 0o755);
-    let folder = folder.expect("the folder is created").id;
-    server.commit(million::batches(server.drive.catalog(), folder).next().expect("there is a batch"));
-    assert!(server.sort_ahead() > 0);
-    server.commit(vec![Op::Unlink { parent: ROOT, name, what: Unlink::Tree }]);
-    assert_eq!(server.sort_ahead(), 0);
-}
-
-#[test]
 fn pages_begin_at_any_place_while_a_folder_changes() {
     let server = Server::new();
     for ops in million::batches(server.drive.catalog(), ROOT).take(10) {
         server.commit(ops);
     }
-    server.sort_ahead();
     let mut random = Random::new(1);
     let mut slowest = Duration::ZERO;
     for by in ORDERS {

@@ -1,19 +1,17 @@
 //! Lists folders by name, size or time, from any place on.
 //!
-//! The catalog has only the order of names, without places. A large folder is read into an index, and later
-//! calls add the changes since then. So commits do nothing for it, and a restart forgets it. A server reads
-//! the largest folders before a client asks (`ahead`), and others at the first request. Folders that are read
-//! in a few milliseconds are read for each page.
+//! The catalog has only the order of names, without places: further keys would cost every commit, for orders
+//! that few clients ask for. So the first request reads a large folder into an index in memory, and later
+//! ones add the changes since then. A restart forgets it. Folders that are read in a few milliseconds are
+//! read for each page.
 
-mod ahead;
 mod index;
-mod large;
-mod order;
+mod orders;
 
 use super::Drive;
-use ahead::Ahead;
-use index::{FolderIndex, IndexPage, IndexQuery, IndexSize, Storage};
+use index::{FolderIndex, IndexPage, IndexQuery, IndexSize};
 use larder_core::{Error, Name, NodeId, Result, existing, stop};
+use larder_store::catalog::PAGE;
 use larder_store::{Catalog, DirEntry};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::{Arc, Weak};
@@ -24,13 +22,12 @@ use std::time::{Duration, Instant};
 const READ_MAX: Duration = Duration::from_secs(10);
 /// Interval at which a waiting request checks whether its client has left.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The most indexes that are kept. Each may have some files open.
+/// The most indexes that are kept.
 const INDEXES_MAX: usize = 32;
-/// The most memory for all of them, in bytes.
-const MEMORY_MAX_BYTES: usize = 64 << 20;
-/// The most space on the disk for all of them, in bytes: some 12 million entries. A single index may be
-/// larger, as it takes a fraction of what the entries themselves take there.
-const DISK_MAX_BYTES: u64 = 1 << 30;
+/// The most memory for all of them, in bytes: some 2.5 million entries. A single index may be larger.
+const MEMORY_MAX_BYTES: usize = 128 << 20;
+/// The names that are read first to count those of a folder.
+const COUNT_FIRST: usize = 32;
 
 /// The sort key of a listing. Entries with equal keys are sorted by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +82,8 @@ impl Drive {
     /// gets another size, time or name meanwhile may be in none or in several, as its place changes, too.
     ///
     /// # Errors
-    /// `NotFound`, `NotADirectory`; `Unavailable` while a large folder is read for the first time; `NoSpace`
-    /// if the disk is too full for its index; `Unsupported` on a device.
+    /// `NotFound`, `NotADirectory`; `Unavailable` while a large folder is read for the first time; `TooLarge`
+    /// for more than some 10 million entries; `Unsupported` on a device.
     pub fn list_sorted(
         &self,
         folder: NodeId,
@@ -99,19 +96,18 @@ impl Drive {
         };
         let subject = IndexedFolder { project: Arc::downgrade(catalog), folder };
         let page = self.index_page(&**catalog, subject, IndexQuery { order, start, limit })?;
-        let IndexPage { keys, offset, total } = page;
-        let next = keys.last().filter(|_| offset + keys.len() < total).cloned();
-        let mut items = Vec::with_capacity(keys.len());
-        for key in &keys {
-            let name = index::name_of(order.by, key)?;
+        let IndexPage { names, last, offset, total } = page;
+        let next = last.filter(|_| offset + names.len() < total);
+        let mut items = Vec::with_capacity(names.len());
+        for name in names {
             // It may have been removed a moment ago, or the rules of a device hide it.
             items.extend(existing(self.lookup(folder, &name))?.map(|node| DirEntry { name, node }));
         }
         Ok(SortedPage { items, next, offset, total })
     }
 
-    /// Returns the number of names in a folder, or `None` if there are more than `most` and the folder was
-    /// not sorted yet. The names of drafts, and those that the rules of a device hide, may be included.
+    /// Returns the number of names in a folder, or `None` if there are more than `most` and the folder has
+    /// no current index. The names of drafts, and those that the rules of a device hide, may be included.
     ///
     /// # Errors
     /// `Unsupported` on a device; errors of the catalog.
@@ -120,14 +116,19 @@ impl Drive {
             return Err(Error::unsupported("only a server counts names"));
         };
         let subject = IndexedFolder { project: Arc::downgrade(catalog), folder };
-        if let Some(count) = self.sorted.count(&subject) {
+        if let Some(count) = self.sorted.count(&subject, &**catalog) {
             return Ok(Some(count));
         }
-        let count = large::count_names(&**catalog, folder, most.saturating_add(1))?;
+        let count = count_names(&**catalog, folder, most.saturating_add(1))?;
         Ok((count <= most).then_some(count))
     }
 
-    /// Returns the wanted keys of a folder.
+    /// Returns the number of entries in the indexes of large folders, in all projects of the server.
+    pub fn sorted_entries(&self) -> usize {
+        self.sorted.kept.lock().iter().map(|kept| kept.size.entries).sum()
+    }
+
+    /// Returns the wanted names of a folder.
     fn index_page(
         &self,
         catalog: &dyn Catalog,
@@ -137,9 +138,9 @@ impl Drive {
         let index = match self.sorted.find(&subject) {
             Some(index) => index,
             None => {
-                let mut index = FolderIndex::new(subject.folder, Storage::of(&self.settings), catalog)?;
+                let mut index = FolderIndex::new(subject.folder, PAGE, catalog)?;
                 if index.step(catalog)? {
-                    return index.page(wanted);
+                    return Ok(index.page(wanted));
                 }
                 self.sorted.add(subject, index)
             }
@@ -147,11 +148,31 @@ impl Drive {
         let until = Instant::now() + READ_MAX;
         let Some(mut locked) = lock(&index, until) else { return Err(unfinished()) };
         let is_current = locked.update(catalog, until);
-        let page = is_current.and_then(|is_current| is_current.then(|| locked.page(wanted)).transpose());
+        let page = is_current.map(|is_current| is_current.then(|| locked.page(wanted)));
         let size = locked.size();
         drop(locked);
         self.sorted.note_use(&index, size, page)?.ok_or_else(unfinished)
     }
+}
+
+/// Returns the number of names in a folder, or `most` if there are more.
+fn count_names(catalog: &dyn Catalog, folder: NodeId, most: usize) -> Result<usize> {
+    // No name comes before this one.
+    let mut last = (folder, Name::new("\u{1}").expect("one byte is a valid name"));
+    let mut count = 0;
+    // Most folders are small, and a page goes on with the names of others.
+    let mut limit = COUNT_FIRST;
+    while count < most {
+        let page = catalog.all_names(Some(&last), limit)?;
+        let own = page.iter().take_while(|place| place.0 == folder).count();
+        count += own;
+        match page.into_iter().last() {
+            Some(place) if own == limit => last = place,
+            _ => break,
+        }
+        limit = PAGE.min(4 * limit);
+    }
+    Ok(count.min(most))
 }
 
 fn unfinished() -> Error {
@@ -194,19 +215,11 @@ struct KeptIndex {
 /// The indexes of large folders in all projects of a server.
 #[derive(Default)]
 pub(crate) struct SortedFolders {
-    /// The one that was used last is at the end. Those that no client has used are at the beginning.
+    /// The one that was used last is at the end.
     kept: Mutex<Vec<KeptIndex>>,
-    /// The projects that were opened since `ahead` looked here.
-    opened: Mutex<Vec<Weak<dyn Catalog>>>,
-    ahead: Mutex<Ahead>,
 }
 
 impl SortedFolders {
-    /// Notes that a project is in use, so that its large folders can be sorted before a client asks.
-    pub(super) fn note_opened(&self, project: &Arc<dyn Catalog>) {
-        self.opened.lock().push(Arc::downgrade(project));
-    }
-
     fn find(&self, subject: &IndexedFolder) -> Option<SharedIndex> {
         let mut all = self.kept.lock();
         let at = all.iter().position(|kept| kept.subject.is(subject))?;
@@ -214,11 +227,14 @@ impl SortedFolders {
         all.last().map(|kept| kept.index.clone())
     }
 
-    /// Returns the number of entries of a folder that was read, as of its last use.
-    fn count(&self, subject: &IndexedFolder) -> Option<usize> {
-        let all = self.kept.lock();
-        let kept = all.iter().find(|kept| kept.subject.is(subject))?;
-        Some(kept.size.entries).filter(|count| *count > 0)
+    /// Returns the number of entries of a folder, if its index is current after one step.
+    fn count(&self, subject: &IndexedFolder, catalog: &dyn Catalog) -> Option<usize> {
+        let index = self.find(subject)?;
+        let mut locked = index.try_lock()?;
+        let is_current = locked.step(catalog);
+        let size = locked.size();
+        drop(locked);
+        self.note_use(&index, size, is_current).ok()?.then_some(size.entries)
     }
 
     /// Adds an index, and returns it. If another request has added one meanwhile, returns that.
@@ -232,24 +248,6 @@ impl SortedFolders {
         index
     }
 
-    /// Adds an index that no client has asked for, if there is room. It is the first one to make room later.
-    fn add_unused(&self, subject: IndexedFolder, index: FolderIndex) {
-        let mut all = self.kept.lock();
-        if all.len() < INDEXES_MAX && !all.iter().any(|kept| kept.subject.is(&subject)) {
-            let index = Arc::new(Mutex::new(index));
-            all.insert(0, KeptIndex { subject, index, size: IndexSize::default() });
-        }
-    }
-
-    /// Returns the folder of a project that comes next after `folder`, by id, with its index. This does not
-    /// count as a use.
-    fn next(&self, project: &Weak<dyn Catalog>, folder: NodeId) -> Option<(NodeId, SharedIndex)> {
-        let all = self.kept.lock();
-        let own = all.iter().filter(|kept| kept.subject.project.ptr_eq(project));
-        let next = own.filter(|kept| kept.subject.folder > folder).min_by_key(|kept| kept.subject.folder)?;
-        Some((next.subject.folder, next.index.clone()))
-    }
-
     /// Records the size of an index. Then drops those that were not used for the longest time, until the rest
     /// is small enough.
     fn resize(&self, index: &SharedIndex, size: IndexSize) {
@@ -258,10 +256,7 @@ impl SortedFolders {
             kept.size = size;
         }
         let excess = (0..all.len()).find(|count| fits(&all[*count..])).unwrap_or_default();
-        let dropped: Vec<KeptIndex> = all.drain(..excess).collect();
-        // Release the lock before the indexes are dropped, because deleting their large files takes time.
-        drop(all);
-        drop(dropped);
+        all.drain(..excess);
     }
 
     /// Records the size of an index after its use, or drops the index if that failed. Returns `outcome`.
@@ -269,25 +264,16 @@ impl SortedFolders {
         if outcome.is_ok() {
             self.resize(index, size);
         } else {
-            self.forget(|kept| Arc::ptr_eq(&kept.index, index));
+            self.kept.lock().retain(|kept| !Arc::ptr_eq(&kept.index, index));
         }
         outcome
-    }
-
-    /// Drops the indexes for which `is_meant` returns true.
-    fn forget(&self, is_meant: impl Fn(&KeptIndex) -> bool) {
-        let dropped: Vec<KeptIndex> = self.kept.lock().extract_if(.., |kept| is_meant(kept)).collect();
-        // Without the lock, as in `resize`.
-        drop(dropped);
     }
 }
 
 /// Returns true if these indexes may be kept together.
 fn fits(kept: &[KeptIndex]) -> bool {
     let memory_bytes: usize = kept.iter().map(|kept| kept.size.memory_bytes).sum();
-    let disk_bytes: u64 = kept.iter().map(|kept| kept.size.disk_bytes).sum();
-    let is_small = memory_bytes <= MEMORY_MAX_BYTES && disk_bytes <= DISK_MAX_BYTES;
-    kept.len() <= 1 || is_small && kept.len() <= INDEXES_MAX
+    kept.len() <= 1 || memory_bytes <= MEMORY_MAX_BYTES && kept.len() <= INDEXES_MAX
 }
 
 #[cfg(test)]

@@ -1,14 +1,11 @@
 //! Compares indexes with sorted listings, while a folder changes at random, and tests which are kept.
 
-use super::large::LargeFolders;
-use super::order::SortKey;
 use super::*;
 use larder_core::{Head, Name, NodeContent, NodeKind, Timestamp};
-use larder_store::catalog::{Attrs, Commit, Durability, NewNode, Op, PAGE, Replace, Unlink, entries};
+use larder_store::catalog::{Attrs, Commit, Durability, NewNode, Op, Replace, Unlink, entries};
 use larder_store::memory::MemoryKv;
 use larder_store::{Committed, KvCatalog};
 use larder_testkit::{Random, million};
-use std::ops::Range;
 
 const ROOT: NodeId = NodeId::ROOT;
 
@@ -35,8 +32,8 @@ impl World {
         world
     }
 
-    fn index(&self, folder: NodeId, storage: Storage) -> FolderIndex {
-        FolderIndex::new(folder, storage, &self.catalog).expect("the catalog answers")
+    fn index(&self, folder: NodeId, step_len: usize) -> FolderIndex {
+        FolderIndex::new(folder, step_len, &self.catalog).expect("the catalog answers")
     }
 
     fn node(&mut self, kind: NodeKind) -> NewNode {
@@ -122,22 +119,21 @@ fn orders() -> impl Iterator<Item = SortOrder> {
 
 /// Returns a page of an index, and the names in it.
 fn page(index: &FolderIndex, order: SortOrder, start: ListStart<'_>, limit: usize) -> (IndexPage, Vec<Name>) {
-    let page = index.page(IndexQuery { order, start, limit }).expect("the index is readable");
-    let names = page.keys.iter().map(|key| index::name_of(order.by, key).expect("the key has a name"));
-    let names = names.collect();
+    let page = index.page(IndexQuery { order, start, limit });
+    let names = page.names.clone();
     (page, names)
 }
 
 /// Returns the names that the pages of an index have.
 fn listed(index: &FolderIndex, order: SortOrder, limit: usize) -> Vec<Name> {
     let mut all = Vec::new();
-    let mut last: Option<SortKey> = None;
+    let mut last: Option<Vec<u8>> = None;
     loop {
         let start = last.as_deref().map_or(ListStart::First, ListStart::After);
         let (page, names) = page(index, order, start, limit);
         assert_eq!(page.offset, all.len(), "{order:?}");
         all.extend(names);
-        last = page.keys.last().cloned();
+        last = page.last;
         if last.is_none() {
             assert_eq!(page.total, all.len(), "{order:?}");
             return all;
@@ -150,14 +146,8 @@ fn an_index_has_the_order_of_a_changing_folder() {
     let mut random = Random::seeded();
     for _ in 0..30 {
         let mut world = World::new(Random::new(random.next()));
-        // With some entries a page and in memory, all that happens to a large folder happens here.
-        let storage = Storage {
-            place: None,
-            changed_bytes: random.below(4000) as usize,
-            block_bytes: 1 + random.below(100) as usize,
-            page: 1 + random.below(20) as usize,
-        };
-        let mut index = world.index(world.folders[0], storage);
+        // With some entries a step, all that happens to a large folder happens here.
+        let mut index = world.index(world.folders[0], 1 + random.below(20) as usize);
         for _ in 0..30 {
             for _ in 0..random.below(30) {
                 world.change();
@@ -193,8 +183,7 @@ fn a_folder_that_takes_long_is_read_in_several_calls() {
     for _ in 0..100 {
         world.change();
     }
-    let storage = Storage { place: None, changed_bytes: 1000, block_bytes: 100, page: 2 };
-    let mut index = world.index(world.folders[0], storage);
+    let mut index = world.index(world.folders[0], 2);
     let mut calls = 1;
     while !index.update(&world.catalog, Instant::now()).expect("the folder is readable") {
         calls += 1;
@@ -206,22 +195,16 @@ fn a_folder_that_takes_long_is_read_in_several_calls() {
 }
 
 fn subject(folder: u64) -> IndexedFolder {
-    IndexedFolder { project: Weak::new(), folder: NodeId(folder) }
-}
-
-/// Returns an index that has read nothing.
-fn unread(world: &World, folder: u64) -> FolderIndex {
-    let storage = Storage { place: None, changed_bytes: 0, block_bytes: 1, page: 1 };
-    world.index(NodeId(folder), storage)
+    IndexedFolder { project: Weak::<KvCatalog>::new(), folder: NodeId(folder) }
 }
 
 #[test]
 fn indexes_that_were_not_used_for_long_make_room() {
     let world = World::new(Random::new(1));
     let all = SortedFolders::default();
-    let add = |folder: u64| all.add(subject(folder), unread(&world, folder));
+    let add = |folder: u64| all.add(subject(folder), world.index(NodeId(folder), 1));
     let is_kept = |folder: u64| all.find(&subject(folder)).is_some();
-    let half = IndexSize { disk_bytes: DISK_MAX_BYTES / 2, ..IndexSize::default() };
+    let half = IndexSize { memory_bytes: MEMORY_MAX_BYTES / 2, ..IndexSize::default() };
     let [first, second] = [1, 2].map(add);
     all.resize(&first, half);
     all.resize(&second, half);
@@ -229,32 +212,12 @@ fn indexes_that_were_not_used_for_long_make_room() {
     let third = add(3);
     all.resize(&third, half);
     assert_eq!([1, 2, 3].map(is_kept), [true, false, true]);
-    all.resize(&third, IndexSize { disk_bytes: 2 * DISK_MAX_BYTES, ..half });
+    all.resize(&third, IndexSize { memory_bytes: 2 * MEMORY_MAX_BYTES, ..half });
     assert_eq!([1, 3].map(is_kept), [false, true], "one is kept whatever its size");
     for folder in 4..100 {
         all.resize(&add(folder), IndexSize::default());
     }
     assert_eq!(all.kept.lock().len(), INDEXES_MAX);
-}
-
-#[test]
-fn indexes_that_no_client_has_used_take_no_room_of_others() {
-    let world = World::new(Random::new(1));
-    let all = SortedFolders::default();
-    let used = all.add(subject(1), unread(&world, 1));
-    let half = IndexSize { disk_bytes: DISK_MAX_BYTES / 2, ..IndexSize::default() };
-    all.resize(&used, half);
-    all.add_unused(subject(2), unread(&world, 2));
-    let (_, unused) = all.next(&Weak::new(), NodeId(1)).expect("there was room");
-    all.resize(&unused, half);
-    assert_eq!(all.kept.lock().len(), 2);
-    all.resize(&unused, IndexSize { disk_bytes: DISK_MAX_BYTES, ..half });
-    assert!(all.find(&subject(1)).is_some() && all.find(&subject(2)).is_none());
-    for folder in 3..100 {
-        all.add_unused(subject(folder), unread(&world, folder));
-    }
-    assert_eq!(all.kept.lock().len(), INDEXES_MAX);
-    assert!(all.find(&subject(1)).is_some());
 }
 
 #[test]
@@ -265,34 +228,8 @@ fn names_in_a_folder_are_counted_up_to_a_limit() {
         let ops = million::batches(&world.catalog, folder).next().expect("there is a batch");
         world.commit(ops[..count].to_vec()).expect("the files are created");
         for most in [0, 1, 31, 32, 33, 160, PAGE, 3 * PAGE, 4 * PAGE] {
-            let counted = large::count_names(&world.catalog, folder, most).expect("the names are readable");
+            let counted = count_names(&world.catalog, folder, most).expect("the names are readable");
             assert_eq!(counted, count.min(most));
         }
     }
-}
-
-#[test]
-fn large_folders_are_found_once_by_names_and_by_changes() {
-    let mut world = World::new(Random::new(1));
-    let [first, second] = world.folders;
-    let fill = |world: &mut World, folder: NodeId, numbers: Range<usize>| {
-        let ops = million::batches(&world.catalog, folder).next().expect("there is a batch");
-        world.commit(ops[numbers].to_vec()).expect("the files are created");
-    };
-    let mut large = LargeFolders::new(50);
-    let mut found = |world: &World| -> Vec<NodeId> {
-        while !large.step(&world.catalog).expect("the catalog answers") {}
-        std::iter::from_fn(|| large.take()).collect()
-    };
-    fill(&mut world, first, 0..50);
-    fill(&mut world, second, 0..3000);
-    assert_eq!(found(&world), [second, first], "the largest comes first");
-    // The root already contains the two folders.
-    fill(&mut world, ROOT, 0..47);
-    assert!(found(&world).is_empty());
-    fill(&mut world, ROOT, 47..48);
-    fill(&mut world, first, 50..60);
-    assert_eq!(found(&world), [ROOT]);
-    fill(&mut world, ROOT, 48..60);
-    assert!(found(&world).is_empty());
 }
