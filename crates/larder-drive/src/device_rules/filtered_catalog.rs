@@ -96,20 +96,12 @@ impl FilteredCatalog {
 }
 
 impl Catalog for FilteredCatalog {
-    fn node(&self, id: NodeId) -> Result<Node> {
-        self.inner.node(id)
-    }
-
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         self.shown(parent, name, self.inner.lookup(parent, name)?)
     }
 
     fn lookup_here(&self, parent: NodeId, name: &Name) -> Result<Node> {
         self.shown(parent, name, self.inner.lookup_here(parent, name)?)
-    }
-
-    fn names(&self, id: NodeId) -> Result<Vec<Location>> {
-        self.inner.names(id)
     }
 
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
@@ -122,55 +114,6 @@ impl Catalog for FilteredCatalog {
                 return Ok(shown);
             }
         }
-    }
-
-    fn xattr(&self, node: NodeId, name: &[u8]) -> Result<Vec<u8>> {
-        self.inner.xattr(node, name)
-    }
-
-    fn xattrs(&self, node: NodeId) -> Result<Vec<Vec<u8>>> {
-        self.inner.xattrs(node)
-    }
-
-    fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
-        self.inner.first_xattrs_from(from)
-    }
-
-    fn record(&self, table: RawTable, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.inner.record(table, key)
-    }
-
-    fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>> {
-        self.inner.records_page(table, after, limit)
-    }
-
-    fn stored(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
-        self.inner.stored(table, key)
-    }
-
-    fn stored_page(
-        &self,
-        scan: &RecordScan,
-        after: Option<&RecordCursor>,
-        limit: usize,
-    ) -> Result<Vec<(RecordCursor, VersionedRecord)>> {
-        self.inner.stored_page(scan, after, limit)
-    }
-
-    fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>> {
-        self.inner.first_node_from(from)
-    }
-
-    fn newest_ctime(&self) -> Result<Timestamp> {
-        self.inner.newest_ctime()
-    }
-
-    fn new_id(&self) -> Result<NodeId> {
-        self.inner.new_id()
-    }
-
-    fn was_given(&self, id: NodeId) -> Result<bool> {
-        self.inner.was_given(id)
     }
 
     fn prepare(&self, ops: &[Op]) -> Result<()> {
@@ -199,76 +142,10 @@ impl Catalog for FilteredCatalog {
         self.inner.commit(commit)
     }
 
-    fn versions_page(
-        &self,
-        node: NodeId,
-        after: Option<&OldVersion>,
-        limit: usize,
-    ) -> Result<Vec<OldVersion>> {
-        self.inner.versions_page(node, after, limit)
-    }
-
-    fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.inner.deleted_page(parent, after, limit)
-    }
-
-    fn deleted_as(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.inner.deleted_as(at, after, limit)
-    }
-
-    fn all_deleted(&self, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.inner.all_deleted(after, limit)
-    }
-
-    fn author_at(&self, time: Timestamp) -> Result<Author> {
-        self.inner.author_at(time)
-    }
-
-    fn next_lost_name(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<Name>> {
-        self.inner.next_lost_name(folder, after)
-    }
-
-    fn each_past_change(&self, since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()> {
-        self.inner.each_past_change(since, visit)
-    }
-
-    fn moved_away(&self, at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>> {
-        self.inner.moved_away(at, after, limit)
-    }
-
-    fn arrivals(&self, at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>> {
-        self.inner.arrivals(at, after, limit)
-    }
-
-    fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
-        self.inner.changes(after, limit)
-    }
-
-    fn now(&self) -> Result<Cursor> {
-        self.inner.now()
-    }
-
-    fn stamps(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
-        self.inner.stamps(folders, at)
-    }
-
-    fn locks(&self) -> &LockTable {
-        self.inner.locks()
-    }
-
-    fn outbox(&self) -> Option<&dyn Outbox> {
-        self.inner.outbox()
-    }
-
-    fn counts(&self) -> Result<Counts> {
-        self.inner.counts()
-    }
-
-    fn used_bytes(&self) -> Result<u64> {
-        self.inner.used_bytes()
-    }
-
-    fn known_size(&self) -> Result<KnownSize> {
-        self.inner.known_size()
-    }
+    larder_store::forward_catalog!(this => this.inner;
+        node, names, xattr, xattrs, first_xattrs_from, record, records_page, stored, stored_page,
+        first_node_from, newest_ctime, new_id, was_given, versions_page, deleted_page, deleted_as,
+        all_deleted, author_at, next_lost_name, each_past_change, moved_away, arrivals, changes, now, stamps,
+        locks, outbox, counts, used_bytes, known_size
+    );
 }

@@ -6,6 +6,7 @@
 mod change;
 mod commit;
 mod entry_ops;
+mod forward;
 mod held;
 mod history;
 mod lock_targets;

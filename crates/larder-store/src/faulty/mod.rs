@@ -95,22 +95,6 @@ impl<S: ChunkStore> ChunkStore for Faulty<S> {
 }
 
 impl<S: Catalog> Catalog for Faulty<S> {
-    fn node(&self, id: NodeId) -> Result<Node> {
-        self.read()?.node(id)
-    }
-
-    fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        self.read()?.lookup(parent, name)
-    }
-
-    fn lookup_here(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        self.read()?.lookup_here(parent, name)
-    }
-
-    fn names(&self, id: NodeId) -> Result<Vec<Location>> {
-        self.read()?.names(id)
-    }
-
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         self.read()?.list(parent, after, limit).map(|page| self.counted(page))
     }
@@ -119,24 +103,8 @@ impl<S: Catalog> Catalog for Faulty<S> {
         self.read()?.all_names(after, limit).map(|page| self.counted(page))
     }
 
-    fn xattr(&self, node: NodeId, name: &[u8]) -> Result<Vec<u8>> {
-        self.read()?.xattr(node, name)
-    }
-
-    fn xattrs(&self, node: NodeId) -> Result<Vec<Vec<u8>>> {
-        self.read()?.xattrs(node)
-    }
-
-    fn record(&self, table: RawTable, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.read()?.record(table, key)
-    }
-
     fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>> {
         self.read()?.records_page(table, after, limit).map(|page| self.counted(page))
-    }
-
-    fn stored(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
-        self.read()?.stored(table, key)
     }
 
     fn stored_page(
@@ -148,30 +116,6 @@ impl<S: Catalog> Catalog for Faulty<S> {
         self.read()?.stored_page(scan, after, limit).map(|page| self.counted(page))
     }
 
-    fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
-        self.read()?.first_xattrs_from(from)
-    }
-
-    fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>> {
-        self.read()?.first_node_from(from)
-    }
-
-    fn newest_ctime(&self) -> Result<Timestamp> {
-        self.read()?.newest_ctime()
-    }
-
-    fn new_id(&self) -> Result<NodeId> {
-        self.state()?.new_id()
-    }
-
-    fn was_given(&self, id: NodeId) -> Result<bool> {
-        self.state()?.was_given(id)
-    }
-
-    fn prepare(&self, ops: &[Op]) -> Result<()> {
-        self.read()?.prepare(ops)
-    }
-
     fn commit(&self, commit: Commit) -> Result<Committed> {
         self.faults.before_commit.run();
         self.faults.check(StoreCall::Commit)?;
@@ -180,78 +124,13 @@ impl<S: Catalog> Catalog for Faulty<S> {
         Ok(committed)
     }
 
-    fn versions_page(
-        &self,
-        node: NodeId,
-        after: Option<&OldVersion>,
-        limit: usize,
-    ) -> Result<Vec<OldVersion>> {
-        self.read()?.versions_page(node, after, limit)
-    }
-
-    fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.read()?.deleted_page(parent, after, limit)
-    }
-
-    fn deleted_as(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.read()?.deleted_as(at, after, limit)
-    }
-
-    fn all_deleted(&self, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.read()?.all_deleted(after, limit)
-    }
-
-    fn author_at(&self, time: Timestamp) -> Result<Author> {
-        self.read()?.author_at(time)
-    }
-
-    fn next_lost_name(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<Name>> {
-        self.read()?.next_lost_name(folder, after)
-    }
-
-    fn each_past_change(&self, since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()> {
-        self.read()?.each_past_change(since, visit)
-    }
-
-    fn moved_away(&self, at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>> {
-        self.read()?.moved_away(at, after, limit)
-    }
-
-    fn arrivals(&self, at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>> {
-        self.read()?.arrivals(at, after, limit)
-    }
-
-    fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
-        self.read()?.changes(after, limit)
-    }
-
-    fn now(&self) -> Result<Cursor> {
-        self.state()?.now()
-    }
-
-    fn stamps(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
-        self.read()?.stamps(folders, at)
-    }
-
-    fn locks(&self) -> &LockTable {
-        self.inner.locks()
-    }
-
-    fn outbox(&self) -> Option<&dyn Outbox> {
-        self.inner.outbox()
-    }
-
-    fn counts(&self) -> Result<Counts> {
-        self.state()?.counts()
-    }
-
-    fn used_bytes(&self) -> Result<u64> {
-        self.read()?.used_bytes()
-    }
-
-    fn known_size(&self) -> Result<KnownSize> {
-        self.state()?.known_size()
-    }
+    crate::forward_catalog!(this => this.read()?;
+        node, lookup, lookup_here, names, xattr, xattrs, record, stored, first_xattrs_from, first_node_from,
+        newest_ctime, prepare, versions_page, deleted_page, deleted_as, all_deleted, author_at,
+        next_lost_name, each_past_change, moved_away, arrivals, changes, stamps, used_bytes
+    );
+    crate::forward_catalog!(this => this.state()?; new_id, was_given, now, counts, known_size);
+    crate::forward_catalog!(this => this.inner; locks, outbox);
 }
 
 impl<S: Outbox> Outbox for Faulty<S> {

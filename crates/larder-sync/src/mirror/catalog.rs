@@ -218,10 +218,6 @@ impl Mirror {
 }
 
 impl Catalog for Mirror {
-    fn node(&self, id: NodeId) -> Result<Node> {
-        self.kept.node(id)
-    }
-
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         let missing = || Error::not_found(format!("{name} not found"));
         if let Some(known) = self.kept_name(parent, name)? {
@@ -253,10 +249,6 @@ impl Catalog for Mirror {
         self.kept.lookup(parent, name)
     }
 
-    fn names(&self, id: NodeId) -> Result<Vec<Location>> {
-        self.kept.names(id)
-    }
-
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         loop {
             let known = self.known(parent)?;
@@ -278,43 +270,6 @@ impl Catalog for Mirror {
             }
             asked?.ok_or_else(|| Error::corrupt("the listing of a folder was not stored"))?;
         }
-    }
-
-    fn xattr(&self, node: NodeId, name: &[u8]) -> Result<Vec<u8>> {
-        self.kept.xattr(node, name)
-    }
-
-    fn xattrs(&self, node: NodeId) -> Result<Vec<Vec<u8>>> {
-        self.kept.xattrs(node)
-    }
-
-    fn record(&self, table: RawTable, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.kept.record(table, key)
-    }
-
-    fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>> {
-        self.kept.records_page(table, after, limit)
-    }
-
-    fn stored(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
-        self.kept.stored(table, key)
-    }
-
-    fn stored_page(
-        &self,
-        scan: &RecordScan,
-        after: Option<&RecordCursor>,
-        limit: usize,
-    ) -> Result<Vec<(RecordCursor, VersionedRecord)>> {
-        self.kept.stored_page(scan, after, limit)
-    }
-
-    fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>> {
-        self.kept.first_node_from(from)
-    }
-
-    fn newest_ctime(&self) -> Result<Timestamp> {
-        self.kept.newest_ctime()
     }
 
     fn new_id(&self) -> Result<NodeId> {
@@ -344,52 +299,12 @@ impl Catalog for Mirror {
         Ok(committed)
     }
 
-    fn versions_page(
-        &self,
-        node: NodeId,
-        after: Option<&OldVersion>,
-        limit: usize,
-    ) -> Result<Vec<OldVersion>> {
-        self.kept.versions_page(node, after, limit)
-    }
-
-    fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.kept.deleted_page(parent, after, limit)
-    }
-
-    fn deleted_as(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.kept.deleted_as(at, after, limit)
-    }
-
-    fn moved_away(&self, at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>> {
-        self.kept.moved_away(at, after, limit)
-    }
-
-    fn arrivals(&self, at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>> {
-        self.kept.arrivals(at, after, limit)
-    }
-
-    fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
-        self.kept.changes(after, limit)
-    }
-
-    fn now(&self) -> Result<Cursor> {
-        self.kept.now()
-    }
-
-    fn locks(&self) -> &LockTable {
-        self.kept.locks()
-    }
-
     fn outbox(&self) -> Option<&dyn Outbox> {
         Some(self)
     }
 
-    fn counts(&self) -> Result<Counts> {
-        self.kept.counts()
-    }
-
-    fn used_bytes(&self) -> Result<u64> {
-        self.kept.used_bytes()
-    }
+    larder_store::forward_catalog!(this => this.kept;
+        node, names, xattr, xattrs, record, records_page, stored, stored_page, first_node_from, newest_ctime,
+        versions_page, deleted_page, deleted_as, moved_away, arrivals, changes, now, locks, counts, used_bytes
+    );
 }
