@@ -8,10 +8,10 @@ const FILES_MAX: usize = 8;
 
 /// The crates and types that have more such files, with their number. It may only fall.
 const CEILINGS: [(&str, &str, usize); 6] = [
-    ("larder-drive", "Drive", 33),
+    ("larder-drive", "Drive", 32),
     ("larder-drive", "FetchState", 10),
     ("larder-store", "Engine", 12),
-    ("larder-store", "KvCatalog", 16),
+    ("larder-store", "KvCatalog", 15),
     ("larder-store", "Txn", 16),
     ("larder-sync", "Mirror", 13),
 ];

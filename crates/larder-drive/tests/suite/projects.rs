@@ -4,8 +4,8 @@ mod held;
 
 use larder_core::{ChunkId, DrivePath, ErrorKind, Name, NodeId, ProjectNumber, Result, Timestamp};
 use larder_drive::{
-    Actor, Allocate, Clock, CopyDepth, Door, Drive, DriveParts, DriveSettings, HashingLeft, ListStart,
-    LockRequest, OpenFlags, ProjectSettings, SeenBy, SharedQuota, SortBy, SortOrder, WriteTarget,
+    Actor, Allocate, Clock, CopyDepth, Door, Drive, DriveParts, DriveSettings, ListStart, LockRequest,
+    OpenFlags, ProjectSettings, SeenBy, SharedQuota, SortBy, SortOrder, WriteTarget,
 };
 use larder_store::catalog::record_keys::settings::KNOWN_TIME;
 use larder_store::catalog::{RawTable, Unlink};
@@ -269,11 +269,11 @@ fn a_mount_reports_a_full_quota_when_a_file_is_saved() {
     let flags = OpenFlags { read: true, write: true, truncate: false };
     let (_, handle) = mount.create(&server.actor, (ROOT, name("a")), 0o644, flags).expect("file was created");
     mount.write(handle, 0, &[1; 11]).expect("the file is written");
-    assert_eq!(mount.fsync(handle, true).expect_err("too large").kind(), ErrorKind::QuotaExceeded);
+    assert_eq!(mount.fsync(handle).expect_err("too large").kind(), ErrorKind::QuotaExceeded);
     let allocated = mount.allocate(handle, 0, 100, Allocate::Extend);
     assert_eq!(allocated.expect_err("the file is too large").kind(), ErrorKind::QuotaExceeded);
     server.photos.quota().store(11, Ordering::Relaxed);
-    mount.fsync(handle, true).expect("there is room now");
+    mount.fsync(handle).expect("there is room now");
     mount.release(handle).expect("the handle is released");
     assert_eq!(read(&server.photos, "/a"), [1_u8; 11]);
 }
@@ -335,7 +335,7 @@ fn a_copy_in_another_project_has_the_hash_of_its_source() {
     let server = Server::new();
     let film = Random::new(1).bytes(2 << 20);
     let folder = server.make_trip(&film);
-    while server.home.hash_contents() != HashingLeft::Nothing {}
+    while !server.home.hash_contents() {}
     server.copy(folder).expect("the folder is copied");
     let copy = server.photos.resolve(&DrivePath::parse("/copy/film").expect("the path is valid"));
     let copy = copy.expect("the file was copied");
@@ -354,22 +354,4 @@ fn folders_with_one_id_in_two_projects_are_sorted_apart() {
         let page = drive.list_sorted(ROOT, order, ListStart::First, 20_000).expect("the folder is listed");
         assert_eq!(page.items.len(), count);
     }
-}
-
-#[test]
-fn sorted_folders_of_a_closed_project_take_no_room() {
-    let server = Server::new();
-    let ops = million::batches(server.photos.catalog(), ROOT).next().expect("there is a batch");
-    let committed = server.photos.commit(&server.actor, Vec::new(), ops, Durability::Process);
-    committed.expect("the files are created");
-    let sorted = || {
-        // It does not begin in a round in which it finds many changes.
-        for _ in 0..2 {
-            while !server.home.sort_ahead() {}
-        }
-        server.home.sorted_entries()
-    };
-    assert!(sorted() > 0);
-    drop(server.photos);
-    assert_eq!(sorted(), 0);
 }

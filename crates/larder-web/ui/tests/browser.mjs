@@ -9,7 +9,7 @@ import { chromium } from "playwright-core";
 const axe = await readFile(fileURLToPath(import.meta.resolve("axe-core/axe.min.js")), "utf8");
 export const sizes = { desktop: { width: 1280, height: 800 }, phone: { width: 390, height: 844 } };
 
-/** With JITTER=300, answers come up to 300 ms late, each by chance. That finds races, in the app and in tests. */
+/** With JITTER=300, answers come up to 300 ms late, each by chance. That finds races. */
 const jitter = Number(process.env.JITTER ?? 0);
 
 /** Runs in a page. */
