@@ -1,6 +1,6 @@
 // How to use the files elsewhere: one way for each kind of program, with what to copy to it.
 
-import { For, Show, createSignal, onCleanup, type JSX } from "solid-js";
+import { For, Show, createEffect, createSignal, onCleanup, type JSX } from "solid-js";
 import { go, to } from "../address";
 import type { Token } from "../api/types";
 import { Copied } from "../parts/copied";
@@ -186,7 +186,8 @@ function gnomeAddress(address: string): string {
 /** Reports devices that log in from now on. Returns a function that ends this. */
 function noticeNewDevices(): () => void {
   /** The ids of those that were there before; `undefined` until they are loaded. */
-  let known = tokens()?.map((token) => token.id);
+  let known: string[] | undefined;
+  createEffect(() => (known ??= tokens()?.map((token) => token.id)));
   const timer = setInterval(async () => {
     await loadTokens().catch(() => {});
     const isNew = (token: Token) => token.kind === "device" && known && !known.includes(token.id);
