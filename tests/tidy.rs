@@ -176,6 +176,11 @@ fn types_are_named_after_things() {
 }
 
 #[test]
+fn functions_say_what_they_do() {
+    fail_on(product().iter().flat_map(tidy::names::bare).collect());
+}
+
+#[test]
 fn few_files_extend_a_type() {
     fail_on(tidy::types::too_wide(&product()));
 }

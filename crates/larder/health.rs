@@ -84,7 +84,7 @@ impl Health {
         let now = drive.now();
         // Some authorities sign for a few days only.
         let ends_soon = certificate.is_some_and(|valid| {
-            valid.rest(now).is_none() && valid.end.secs() - now.secs() < CERTIFICATE_MIN_S
+            valid.time_until_due(now).is_none() && valid.end.secs() - now.secs() < CERTIFICATE_MIN_S
         });
         let checks = [
             (HealthWarning::MissingSegments, store.missing_segments().is_some()),

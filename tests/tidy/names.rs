@@ -1,4 +1,5 @@
-//! Finds types whose names say what happens to a thing, and not what the thing is.
+//! Finds types whose names say what happens to a thing, and not what the thing is, and functions whose names
+//! could mean many things.
 
 use super::source::Source;
 
@@ -10,6 +11,15 @@ const VAGUE: [&str; 14] = [
 /// Nouns that end like a verb.
 const NOUNS: [&str; 8] =
     ["Coding", "Finding", "Framing", "Incoming", "Listing", "Nothing", "Staging", "Timing"];
+/// Words that have each named many kinds of functions. The glossary has better ones.
+const BARE: [&str; 6] = ["keep", "look", "meet", "of", "rest", "settle"];
+
+/// Returns a description of each function in `source` that has such a word as its whole name.
+pub fn bare(source: &Source) -> Vec<String> {
+    let code = Source { path: String::new(), text: source.code() };
+    let names = code.function_names().filter(|name| BARE.contains(name));
+    names.map(|name| format!("{}: `{name}`: take a verb of the glossary", source.path)).collect()
+}
 
 /// Returns a description of each such type in `source`.
 pub fn vague(source: &Source) -> Vec<String> {
@@ -45,4 +55,10 @@ fn vague_types_are_found_and_nouns_are_not() {
     let faults = vague(&Source { path: "a.rs".into(), text: text.into() });
     let found: Vec<&str> = faults.iter().filter_map(|fault| fault.split('`').nth(1)).collect();
     assert_eq!(found, ["Held", "Sending"]);
+}
+
+#[test]
+fn bare_names_of_functions_are_found() {
+    let text = "pub fn of(a: u8) {}\nfn keep<T>() {}\nfn keep_alive() {}\nfn size_of() {}";
+    assert_eq!(bare(&Source { path: "a.rs".into(), text: text.into() }).len(), 2);
 }

@@ -1,6 +1,6 @@
 //! Applies a device's entries in order until one is refused. Those that `shared_commit` chooses are applied
 //! in one commit. `ranges` checks the ids of new nodes, and `contents` the chunks. A commit survives a crash
-//! of the process, but not a power cut: `settle` must follow before the answer.
+//! of the process, but not a power cut: `wait_durable` must follow before the answer.
 
 use crate::changes::{Subject, name_now, node_now};
 use crate::contents::{ContentCheck, Elsewhere};
@@ -159,9 +159,9 @@ fn apply_entries(
     }
     let mut cursor = None;
     if done > 0 {
-        // Read before `settle`, which may not cover what others commit meanwhile.
+        // Read before `wait_durable`, which may not cover what others commit meanwhile.
         cursor = Some(service.cursor_at(&drive.catalog().now()?)?);
-        drive.settle()?;
+        drive.wait_durable()?;
     }
     let refused = refused.map(Refused::into_wire);
     Ok(WirePushed { done, refused, changes: touched.changes(drive)?, cursor })
@@ -253,7 +253,7 @@ impl AllowedReferences<'_> {
     fn check_content(&self, drive: &Drive, step: &OutboxStep, contents: &mut ContentCheck<'_>) -> Result<()> {
         let Some(head) = step.head() else { return Ok(()) };
         let Some(sources) = &self.sources else { return contents.check_content(head) };
-        if HeldContent::of(drive.catalog(), head)?.is_some() {
+        if HeldContent::read(drive.catalog(), head)?.is_some() {
             return contents.check_held(head, Elsewhere::Everything);
         }
         // Looking through the history of a file takes long, and an entry may change very many.

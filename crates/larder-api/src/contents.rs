@@ -252,7 +252,7 @@ mod tests {
     use std::cell::Cell;
 
     fn put(chunks: &MemoryChunks, body: &[u8]) -> ChunkId {
-        let id = ChunkId::of(body);
+        let id = ChunkId::from_body(body);
         chunks.put(&chunks.lease(), &id, body).expect("the content is stored");
         id
     }

@@ -61,7 +61,7 @@ impl Holdings {
             }
         }
         let mut visit = |id: &ChunkId| {
-            search.meet(id);
+            search.visit(id);
             !search.left.is_empty()
         };
         let mut walk = Walk { drive, seen: HashSet::new(), damage, visit: &mut visit };
@@ -82,7 +82,7 @@ impl Holdings {
     fn now(&self, drive: &Drive, node: &Node, search: &mut Search) -> Result<Option<Error>> {
         let Some(head) = node.head() else { return Ok(None) };
         if head.depth == 0 {
-            head.extents.iter().for_each(|extent| search.meet(&extent.id));
+            head.extents.iter().for_each(|extent| search.visit(&extent.id));
             return Ok(None);
         }
         if let Some(list) = self.kept(head) {
@@ -93,7 +93,7 @@ impl Holdings {
         let mut list = Vec::new();
         let mut all = making.is_some();
         let mut visit = |id: &ChunkId| {
-            search.meet(id);
+            search.visit(id);
             all &= list.len() < KEPT_MAX;
             if all {
                 list.push(short(id));
@@ -106,7 +106,7 @@ impl Holdings {
         if all && damage.is_none() {
             list.sort_unstable();
             list.dedup();
-            self.keep(head, list.into());
+            self.insert(head, list.into());
         }
         Ok(damage)
     }
@@ -120,7 +120,7 @@ impl Holdings {
         Some(list)
     }
 
-    fn keep(&self, head: &Head, list: Arc<[u128]>) {
+    fn insert(&self, head: &Head, list: Arc<[u128]>) {
         let mut lists = self.lists.lock();
         lists.retain(|(known, _)| known != head);
         lists.push_back((head.clone(), list));
@@ -143,7 +143,7 @@ impl Search {
         Self { left, found: HashSet::new() }
     }
 
-    fn meet(&mut self, id: &ChunkId) {
+    fn visit(&mut self, id: &ChunkId) {
         self.found.extend(self.left.take(id));
     }
 

@@ -169,7 +169,7 @@ impl Server {
         self.gate.lane(&caller.user).with_account_check(account_check)
     }
 
-    fn of(&self, call: &Call, headers: &HeaderMap) -> Service {
+    fn service_for(&self, call: &Call, headers: &HeaderMap) -> Service {
         Service {
             team: self.team.clone(),
             project: call.project.clone(),
@@ -225,7 +225,7 @@ impl Api {
     ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
         Box::pin(async move {
             let answered = if rest::has(head.uri.path()) {
-                self.rest(&head, body, caller).await
+                self.answer_rest(&head, body, caller).await
             } else {
                 match self.authorize(&head, caller).await {
                     Ok(call) => self.dispatch(call, &head, body).await,
@@ -250,7 +250,7 @@ impl Api {
     }
 
     /// Answers a call of the REST API, which is about the whole server.
-    async fn rest(
+    async fn answer_rest(
         &self,
         head: &request::Parts,
         body: Incoming,
@@ -273,11 +273,11 @@ impl Api {
         head: &request::Parts,
         body: Incoming,
     ) -> Result<Response<Body>, Failure> {
-        let service = Arc::new(self.0.of(&call, &head.headers));
+        let service = Arc::new(self.0.service_for(&call, &head.headers));
         let Call { route, caller, .. } = call;
         let bytes = route.memory_bytes(answer::length_max(&body));
         let room = if bytes > 0 { Some(service.lane.room(bytes).await?) } else { None };
-        let query = Query::of(&head.uri)?;
+        let query = Query::from_uri(&head.uri)?;
         let answered = match route {
             Route::Rules(id) => {
                 let update = rules::update_in(head, body).await?;

@@ -108,7 +108,7 @@ pub(crate) struct ProjectState {
 
 impl ProjectState {
     fn begin(number: ProjectNumber, drive: &Arc<Drive>, shared: &SharedState) -> Result<Arc<Self>> {
-        let news = News::of(drive, &shared.home, shared.streams.clone());
+        let news = News::new(drive, &shared.home, shared.streams.clone());
         let epochs = Epochs::begin(drive, &shared.start, &shared.known_starts, shared.random)?;
         let drive = drive.clone();
         let holdings = shared.holdings.clone();

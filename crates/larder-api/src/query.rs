@@ -16,12 +16,12 @@ const CURSOR_MAX_BYTES: usize = 128;
 /// Returns true if the query of `uri` has the flag `field`. Also true for a wrong value, which the REST API
 /// then refuses.
 pub fn has_flag(uri: &Uri, field: &str) -> bool {
-    Query::of(uri).and_then(|query| query.flag(field)).unwrap_or(true)
+    Query::from_uri(uri).and_then(|query| query.flag(field)).unwrap_or(true)
 }
 
 /// Returns true if the query of `uri` sets the flag `field`. False for a wrong value.
 pub fn sets_flag(uri: &Uri, field: &str) -> bool {
-    Query::of(uri).and_then(|query| query.flag(field)).unwrap_or_default()
+    Query::from_uri(uri).and_then(|query| query.flag(field)).unwrap_or_default()
 }
 
 /// The query of a URL.
@@ -32,7 +32,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 if it is longer than [`QUERY_MAX_BYTES`].
-    pub(crate) fn of(uri: &'a Uri) -> Result<Self, Failure> {
+    pub(crate) fn from_uri(uri: &'a Uri) -> Result<Self, Failure> {
         let text = uri.query().unwrap_or_default();
         if text.len() > QUERY_MAX_BYTES {
             return Err(Failure::invalid("query", format_args!("expected at most {QUERY_MAX_BYTES} bytes")));
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn names_are_decoded_twice() {
         let uri = uri("after=50%2525%25FF+%C3%A4&other");
-        let name = Query::of(&uri)
+        let name = Query::from_uri(&uri)
             .expect("the query is short")
             .after_name()
             .expect("the name is valid")
@@ -189,12 +189,12 @@ mod tests {
             [("", false), ("x=false", false), ("x", true), ("x=", true), ("y&x=true", true)]
         {
             let uri = uri(query);
-            let flag = Query::of(&uri).expect("the query is short").flag("x");
+            let flag = Query::from_uri(&uri).expect("the query is short").flag("x");
             assert_eq!(flag.ok(), Some(is_set), "{query}");
             assert_eq!(has_flag(&uri, "x"), is_set, "{query}");
         }
         let uri = uri("x=1");
-        assert!(Query::of(&uri).expect("the query is short").flag("x").is_err());
+        assert!(Query::from_uri(&uri).expect("the query is short").flag("x").is_err());
         assert!(has_flag(&uri, "x"), "the REST API refuses it");
     }
 
@@ -203,29 +203,29 @@ mod tests {
         let long = "x".repeat(256);
         for value in ["%", "%zz", "%FF", "..", "%25", "a/b", "%2500", "", &long, "a&after=b"] {
             let uri = uri(&format!("after={value}"));
-            assert!(Query::of(&uri).expect("the query is short").after_name().is_err(), "{value}");
+            assert!(Query::from_uri(&uri).expect("the query is short").after_name().is_err(), "{value}");
         }
         for value in ["0", "11", "-1", "+1", "", "x", "99999999999999999999"] {
             let uri = uri(&format!("limit={value}"));
-            assert!(Query::of(&uri).expect("the query is short").limit(5, 10).is_err(), "{value}");
+            assert!(Query::from_uri(&uri).expect("the query is short").limit(5, 10).is_err(), "{value}");
         }
         for value in ["a/", "/a", "a//b", "a/../b", &"a/".repeat(DEPTH_MAX + 1)] {
             let uri = uri(&format!("path={value}"));
-            assert!(Query::of(&uri).expect("the query is short").path().is_err(), "{value}");
+            assert!(Query::from_uri(&uri).expect("the query is short").path().is_err(), "{value}");
         }
         for value in ["!", "AA==", "A", &"A".repeat(CURSOR_MAX_BYTES + 4)] {
             let uri = uri(&format!("after={value}"));
-            assert!(Query::of(&uri).expect("the query is short").after_cursor().is_err(), "{value}");
+            assert!(Query::from_uri(&uri).expect("the query is short").after_cursor().is_err(), "{value}");
         }
         let long = uri(&"x".repeat(QUERY_MAX_BYTES + 1));
-        assert!(Query::of(&long).is_err());
+        assert!(Query::from_uri(&long).is_err());
     }
 
     #[test]
     fn no_query_panics() {
         fuzz_text(&["after=50%2525%25FF+%C3%A4&limit=5&path=a/b&rules=7", "after=AAEC&path="], |query| {
             let Ok(uri) = format!("/x?{query}").parse::<Uri>() else { return };
-            let Ok(query) = Query::of(&uri) else { return };
+            let Ok(query) = Query::from_uri(&uri) else { return };
             drop((query.after_name(), query.after_cursor(), query.path(), query.limit(5, 10), query.rules()));
         });
     }

@@ -144,7 +144,7 @@ fn put(drive: &Drive, lease: &Lease, batch: &[Vec<u8>]) -> Result<Vec<ChunkId>, 
     let longest = batch.iter().map(Vec::len).max().unwrap_or(0);
     drive.check_chunk(longest as u64)?;
     let store = |body: &Vec<u8>| {
-        let id = ChunkId::of(body);
+        let id = ChunkId::from_body(body);
         drive.chunks().put(lease, &id, body).map(|_| id)
     };
     batch.iter().map(store).collect()

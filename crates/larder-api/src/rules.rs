@@ -28,7 +28,7 @@ pub struct RuleAuthor<'a> {
 ///
 /// # Errors
 /// `Corrupt` if the record is damaged; errors from the catalog.
-pub fn of(drive: &Drive, device: &str) -> Result<RulesRecord> {
+pub fn read(drive: &Drive, device: &str) -> Result<RulesRecord> {
     RulesRecord::decode(drive.catalog().record(RawTable::Rules, device.as_bytes())?.as_deref())
 }
 
@@ -39,7 +39,7 @@ pub fn of(drive: &Drive, device: &str) -> Result<RulesRecord> {
 /// Errors of the catalog.
 pub fn filtered(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>> {
     let Some(device) = caller.token() else { return Ok(drive.clone()) };
-    let ruled = of(drive, &device.id)?;
+    let ruled = read(drive, &device.id)?;
     if ruled.version == 0 {
         return Ok(drive.clone());
     }
@@ -111,7 +111,7 @@ pub(crate) async fn call(
         let device = team.tokens().device_named(&caller, &id)?;
         let on = caller.token().map_or("", |device| &device.name);
         match update {
-            None => of(&drive, &device.id),
+            None => read(&drive, &device.id),
             Some(update) => set(&drive, &device, update, &RuleAuthor { user: &caller.user, on }),
         }
     };

@@ -92,7 +92,7 @@ impl Prepared {
         mount.arg("mount").arg(format!("http://127.0.0.1:{port}/home")).arg(&folder);
         mount.arg("--data").arg(self.place.join("data"));
         let process = Process::start(mount, &self.place.join("log"))?;
-        let mounted = Mounted::of(options, "larder", process, &self.place)?;
+        let mounted = Mounted::wait_for(options, "larder", process, &self.place)?;
         let log = self.place.join("log");
         // The device accepts commands slightly later.
         if !wait_until(READY_LIMIT, || fs::read_to_string(&log).is_ok_and(|said| said.contains("Ready"))) {
@@ -140,5 +140,5 @@ pub fn rclone(options: &Options, name: &str, port: u16) -> io::Result<Option<Mou
     command.args(["--vfs-cache-mode", "full", "--vfs-cache-max-size", "20G"]);
     command.arg("--cache-dir").arg(place.join("cache"));
     let process = Process::start(command, &place.join("log"))?;
-    Mounted::of(options, "rclone mount", process, &place).map(Some)
+    Mounted::wait_for(options, "rclone mount", process, &place).map(Some)
 }

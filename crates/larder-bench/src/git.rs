@@ -100,7 +100,7 @@ pub fn clone(options: &Options, server: &Server, table: &mut Table, round: usize
         let origin = options.scratch.join(format!("origin-of-{name}"));
         make_tree(&origin, options.count(CLONE_FILES))?;
         git.commit_all(&origin)?;
-        options.settle()?;
+        options.prepare_machine()?;
         device.mounted.allow(WORK_LIMIT);
         let stopped = (contender == "server stopped").then(|| server.process.stop()).transpose()?;
         let start = Instant::now();

@@ -91,7 +91,7 @@ pub fn sync_disk(path: &Path) -> io::Result<()> {
 ///
 /// A virtual machine returns free pages to its host within seconds (free page reporting). The next access to
 /// them takes 2 s per GiB instead of 0.2 s. Without this step, a result would depend on what ran before it.
-pub fn settle(path: &Path, bytes: u64) -> io::Result<()> {
+pub fn prepare(path: &Path, bytes: u64) -> io::Result<()> {
     sync_disk(path)?;
     let length = bytes as usize;
     let protection = libc::PROT_READ | libc::PROT_WRITE;

@@ -81,7 +81,12 @@ impl Mounted {
     ///
     /// # Errors
     /// The mount did not appear in time.
-    pub fn of(options: &Options, name: &'static str, process: Process, place: &Path) -> io::Result<Mounted> {
+    pub fn wait_for(
+        options: &Options,
+        name: &'static str,
+        process: Process,
+        place: &Path,
+    ) -> io::Result<Mounted> {
         let folder = place.join("mount");
         Mounted { name, folder, guard: None, process: Some(process), _server: None }.guarded(options, place)
     }
@@ -117,7 +122,7 @@ impl Mounted {
     }
 
     /// Stops the time limit while other contenders work.
-    pub fn rest(&self) {
+    pub fn pause(&self) {
         if let Some(guard) = &self.guard {
             guard.until(None);
         }

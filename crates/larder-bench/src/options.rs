@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::machine::{MIB, drop_caches, settle};
+use crate::machine::{MIB, drop_caches, prepare};
 
 /// The size that the table's rows name.
 const FULL_BYTES: u64 = 1024 * MIB;
@@ -117,8 +117,8 @@ impl Options {
     }
 
     /// Prepares the machine for a timed step: syncs the disk and makes memory for twice `--size` available.
-    pub fn settle(&self) -> io::Result<()> {
-        settle(&self.scratch, 2 * self.size_bytes + READY_BYTES)
+    pub fn prepare_machine(&self) -> io::Result<()> {
+        prepare(&self.scratch, 2 * self.size_bytes + READY_BYTES)
     }
 
     /// Empties the kernel's caches, then prepares the machine for a timed step.
@@ -127,7 +127,7 @@ impl Options {
     /// Errors from the kernel, which allows this to root only. The caller then omits the cold rows.
     pub fn empty_caches(&self) -> io::Result<()> {
         drop_caches(&self.scratch)?;
-        self.settle()
+        self.prepare_machine()
     }
 
     /// Returns the number of files in the folder that is listed in pages, and in the one that is published.

@@ -55,7 +55,7 @@ impl Table {
     }
 
     fn line(&self, row: &Row, peers: &[(&'static str, f64)], columns: usize) -> String {
-        let ours = self.of(row.id, "larder");
+        let ours = self.get(row.id, "larder");
         let mut line = format!("| {} ({}) | {} |", row.work, row.unit, ours.map_or("–".into(), range));
         let middle = ours.map(median);
         for (_, value) in peers {
@@ -85,7 +85,7 @@ impl Table {
         text
     }
 
-    fn of(&self, id: &str, contender: &str) -> Option<&[f64]> {
+    fn get(&self, id: &str, contender: &str) -> Option<&[f64]> {
         let found = self.values.iter().find(|(row, who, _)| *row == id && *who == contender)?;
         Some(&found.2)
     }

@@ -42,7 +42,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
             if let Err(error) = one_round(options, mounted, table) {
                 table.note(format!("{}: a round ended early: {error}", mounted.name));
             }
-            mounted.rest();
+            mounted.pause();
         }
     }
     Ok(())
@@ -72,7 +72,7 @@ fn one_round(options: &Options, mounted: &Mounted, table: &mut Table) -> io::Res
 fn sequential(options: &Options, name: &'static str, file: &Path, table: &mut Table) -> io::Result<()> {
     let mib = options.size_bytes as f64 / MIB as f64;
     let bytes = fresh_bytes(options.size_bytes);
-    options.settle()?;
+    options.prepare_machine()?;
     let start = Instant::now();
     let mut to = File::create(file)?;
     bytes.chunks(BLOCK_BYTES).try_for_each(|block| to.write_all(block))?;
@@ -137,7 +137,7 @@ fn random_writes(options: &Options, name: &'static str, file: &Path, table: &mut
     let mut block = [0; SMALL_BYTES];
     // Warm the cache for every contender: the cold reads before have emptied it.
     read_back(file, None)?;
-    options.settle()?;
+    options.prepare_machine()?;
     let to = File::options().write(true).open(file)?;
     let mut done = 0;
     let start = Instant::now();
@@ -157,7 +157,7 @@ fn small_files(options: &Options, mounted: &Mounted, table: &mut Table) -> io::R
     let files = options.count(FILES);
     let folder = mounted.folder.join("small");
     fs::create_dir(&folder)?;
-    options.settle()?;
+    options.prepare_machine()?;
     let paths: Vec<PathBuf> = (0..files).map(|n| folder.join(format!("file-{n:05}.txt"))).collect();
     let mut bytes = [0; SMALL_BYTES];
     let mut made = 0;

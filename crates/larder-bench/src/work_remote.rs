@@ -115,7 +115,7 @@ fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
     let mib = options.size_bytes as f64 / MIB as f64;
     put(server, &format!("/{name}"), options.size_bytes)?;
     if let Some(curl) = find("curl", &options.tools) {
-        options.settle()?;
+        options.prepare_machine()?;
         let url = format!("http://127.0.0.1:{}/dav/home/{name}", server.port);
         let start = Instant::now();
         let user = format!("admin:{PASSWORD}");
@@ -125,14 +125,14 @@ fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
         }
     }
     if let Some(peer) = rclone(options, &format!("rclone-{round}"), server.port)? {
-        options.settle()?;
+        options.prepare_machine()?;
         peer.allow(WORK_LIMIT);
         let seconds = read_through(&peer.folder.join(&name), options.size_bytes)?;
         table.record("remote_cold", "rclone mount", mib / seconds);
-        peer.rest();
+        peer.pause();
     }
     let device = Device::start(options, &format!("device-read-{round}"), server.port)?;
-    options.settle()?;
+    options.prepare_machine()?;
     device.mounted.allow(WORK_LIMIT);
     let file = device.mounted.folder.join(&name);
     let processes = [("device_cpu", device.mounted.pid()), ("server_cpu", server.process.id())];
@@ -183,7 +183,7 @@ fn line(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
     let file = device.mounted.folder.join(&far);
     fs::metadata(&file)?;
     // Wait until the device has finished its initial requests.
-    options.settle()?;
+    options.prepare_machine()?;
     let start = Instant::now();
     File::open(&file)?.read_exact_at(&mut [0], 0)?;
     table.record("first_byte", "larder", start.elapsed().as_secs_f64() / RTT.as_secs_f64());
@@ -195,7 +195,7 @@ fn push(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
     device.mounted.allow(WORK_LIMIT);
     for (row, megabytes) in [("push_5", 5), ("push_50", 50)] {
         let bytes = fresh_bytes(megabytes * 1_000_000);
-        options.settle()?;
+        options.prepare_machine()?;
         let start = Instant::now();
         fs::write(device.mounted.folder.join(format!("{row}-{round}")), &bytes)?;
         device.run(&["push", &device.folder(), "--wait"])?;

@@ -60,7 +60,7 @@ fn logins(options: &Options, table: &mut Table) -> io::Result<()> {
         eprintln!("rest: auth, round {} of {}", round + 1, options.rounds);
         // New ones in each round, because the requests of a user are limited.
         let members = members(&server, &format!("reader-{round}-"), CLIENTS)?;
-        options.settle()?;
+        options.prepare_machine()?;
         let without = rate(options, &server, &path, &[None; CLIENTS])?;
         table.record("auth", "without a login", without);
         let logins: Vec<Option<&str>> = members.iter().map(|member| Some(member.as_str())).collect();
@@ -87,7 +87,7 @@ fn pages(options: &Options, table: &mut Table) -> io::Result<()> {
     let seconds = begun.elapsed().as_secs_f64();
     table.note(format!("pages: the folder had {names} files, which were added in {seconds:.0} s"));
     let mut http = Http::connect(&server)?;
-    options.settle()?;
+    options.prepare_machine()?;
     for (row, sort) in [("page_first_size", "size"), ("page_first_time", "modified_at")] {
         table.record(row, "larder", 1000.0 * first_page(&mut http, &listing(sort, "asc"))?);
     }

@@ -81,7 +81,7 @@ fn measure(
     let files = options.count(FILES);
     let source = options.scratch.join(format!("source-{}", fresh_seed()));
     make_tree(&source, files)?;
-    options.settle()?;
+    options.prepare_machine()?;
     let from = source.display().to_string();
     let to = mounted.folder.join(format!("tree-{}", fresh_seed())).display().to_string();
     let commands: [&[&str]; 3] =

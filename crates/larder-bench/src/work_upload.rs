@@ -38,7 +38,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 /// Returns the rate of an upload of new data, in MiB/s.
 fn rate(options: &Options, server: &Server, upload: Upload) -> io::Result<f64> {
     let bytes = fresh_bytes(options.size_bytes);
-    options.settle()?;
+    options.prepare_machine()?;
     let seconds = upload(server, &bytes)?;
     check(server, PATH, &bytes)?;
     Http::connect(server)?.ask("DELETE", PATH, "", Body::Empty)?.success("DELETE")?;

@@ -151,7 +151,7 @@ fn large(options: &Options, server: &Server, round: usize, table: &mut Table) ->
     let mib = options.size_bytes as f64 / MIB as f64;
     let path = format!("/large-{round}.bin");
     let bytes = fresh_bytes(options.size_bytes);
-    options.settle()?;
+    options.prepare_machine()?;
     let start = Instant::now();
     Http::connect(server)?.put(&path, &bytes)?.success("PUT")?;
     let answered = start.elapsed().as_secs_f64();
@@ -204,7 +204,7 @@ fn small(options: &Options, server: &Server, round: usize, table: &mut Table) ->
     Http::connect(server)?.ask("MKCOL", &folder, "", Body::Empty)?.success("MKCOL")?;
     let puts = options.count(SMALL_PUTS);
     let gets = options.count(SMALL_GETS);
-    options.settle()?;
+    options.prepare_machine()?;
     let refused = AtomicUsize::new(0);
     let start = Instant::now();
     let answered = run_concurrently(server, CLIENTS, |client, http| {
@@ -277,7 +277,7 @@ fn listings(options: &Options, server: &Server, table: &mut Table) -> io::Result
 
 fn copies(options: &Options, server: &Server, table: &mut Table) -> io::Result<()> {
     let name = server.kind.name();
-    options.settle()?;
+    options.prepare_machine()?;
     let mut http = Http::connect(server)?;
     for (id, method, from, to) in
         [("copy", "COPY", "/tree/", "/copied/"), ("move", "MOVE", "/copied/", "/moved/")]

@@ -39,7 +39,7 @@ pub fn cut(bytes: &[u8]) -> usize {
 /// for part in content.chunks(100_000) {
 ///     chunker.push(part);
 ///     while let Some((id, body)) = chunker.next_chunk() {
-///         assert_eq!(id, ChunkId::of(&body));
+///         assert_eq!(id, ChunkId::from_body(&body));
 ///         copy.extend_from_slice(&body); // store the chunk here
 ///     }
 /// }
@@ -77,7 +77,7 @@ impl Chunker {
 
     fn split(&mut self) -> (ChunkId, Bytes) {
         let body = self.pending.split_to(cut(&self.pending)).freeze();
-        (ChunkId::of(&body), body)
+        (ChunkId::from_body(&body), body)
     }
 }
 

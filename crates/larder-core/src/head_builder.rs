@@ -101,7 +101,7 @@ mod tests {
                 let id = match i {
                     _ if i % 7 < 2 || i % 1024 < 2 => ChunkId::HOLE,
                     _ if i % 7 < 4 => ChunkId::UNWRITTEN,
-                    _ => ChunkId::of(&u32::to_le_bytes(i)),
+                    _ => ChunkId::from_body(&u32::to_le_bytes(i)),
                 };
                 manifest.push(id, 10);
                 builder.push(id, 10, &mut put).expect("the page is stored");
@@ -121,7 +121,7 @@ mod tests {
     fn a_file_larger_than_any_offset_is_refused() {
         let mut builder = HeadBuilder::default();
         builder.push(ChunkId::HOLE, FILE_MAX_BYTES, |_, _| Ok(())).expect("file has the maximum size");
-        let error = builder.push(ChunkId::of(b"x"), 1, |_, _| Ok(())).expect_err("one byte too many");
+        let error = builder.push(ChunkId::from_body(b"x"), 1, |_, _| Ok(())).expect_err("one byte too many");
         assert_eq!(error.kind(), ErrorKind::Invalid);
         let error = builder.push(ChunkId::HOLE, u64::MAX, |_, _| Ok(())).expect_err("size overflows");
         assert_eq!(error.kind(), ErrorKind::Invalid);

@@ -60,7 +60,7 @@ impl ChunkId {
     };
 
     /// Hashes `body`.
-    pub fn of(body: &[u8]) -> Self {
+    pub fn from_body(body: &[u8]) -> Self {
         ChunkId(*blake3::hash(body).as_bytes())
     }
 

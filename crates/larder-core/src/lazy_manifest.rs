@@ -311,7 +311,7 @@ mod tests {
     fn repeated_pages_hit_the_extent_limit() {
         let page = |id: ChunkId, len_bytes| {
             let body = Bytes::from(encode(&[Extent { id, len_bytes }; PAGE_EXTENTS]));
-            (ChunkId::of(&body), body)
+            (ChunkId::from_body(&body), body)
         };
         let (leaf, leaf_body) = page(ChunkId([7; 32]), 1);
         let (inner, inner_body) = page(leaf, PAGE_EXTENTS as u64);

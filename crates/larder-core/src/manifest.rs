@@ -83,7 +83,7 @@ impl Head {
     /// and for empty ones.
     pub fn content_hash(&self) -> Option<ChunkId> {
         match &self.extents[..] {
-            [] => Some(ChunkId::of(b"")),
+            [] => Some(ChunkId::from_body(b"")),
             [only] if self.depth == 0 && !only.id.is_hole() => Some(only.id),
             _ => None,
         }
@@ -193,7 +193,7 @@ pub(crate) fn store_page(
     mut put: impl FnMut(ChunkId, &[u8]) -> Result<()>,
 ) -> Result<Extent> {
     let body = encode(page);
-    let id = ChunkId::of(&body);
+    let id = ChunkId::from_body(&body);
     put(id, &body)?;
     Ok(Extent { id, len_bytes: page.iter().map(|extent| extent.len_bytes).sum() })
 }
@@ -258,7 +258,7 @@ pub(crate) mod tests {
     /// Returns a file of `chunks` chunks of 10 bytes each, and its pages.
     pub(crate) fn file(chunks: u32) -> (Head, Manifest, HashMap<ChunkId, Bytes>) {
         let mut manifest = Manifest::default();
-        (0..chunks).for_each(|i| manifest.push(ChunkId::of(&i.to_le_bytes()), 10));
+        (0..chunks).for_each(|i| manifest.push(ChunkId::from_body(&i.to_le_bytes()), 10));
         let mut pages = HashMap::new();
         let put = |id, body: &[u8]| {
             pages.insert(id, Bytes::copy_from_slice(body));
@@ -271,7 +271,7 @@ pub(crate) mod tests {
     fn long(extents: u32) -> Manifest {
         let mut manifest = Manifest::default();
         for i in 0..extents {
-            manifest.push(ChunkId::of(&i.to_le_bytes()), 100 + u64::from(i));
+            manifest.push(ChunkId::from_body(&i.to_le_bytes()), 100 + u64::from(i));
         }
         manifest
     }

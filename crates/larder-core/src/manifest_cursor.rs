@@ -19,7 +19,7 @@ use bytes::Bytes;
 /// // 100 chunks of 1000 bytes: too many for the head, so they are listed in a page.
 /// let mut manifest = Manifest::default();
 /// for number in 0..100u8 {
-///     manifest.push(ChunkId::of(&[number]), 1000);
+///     manifest.push(ChunkId::from_body(&[number]), 1000);
 /// }
 /// let mut pages = HashMap::new();
 /// let head = manifest.to_head(|id, page| {
@@ -29,7 +29,7 @@ use bytes::Bytes;
 ///
 /// let mut cursor = ManifestCursor::new(&head)?;
 /// let entry = cursor.locate(42_500, |id| Ok(pages.get(id).cloned()))?;
-/// assert_eq!(entry.and_then(|entry| entry.chunk()), Some(ChunkId::of(&[42])));
+/// assert_eq!(entry.and_then(|entry| entry.chunk()), Some(ChunkId::from_body(&[42])));
 /// # Ok::<(), larder_core::Error>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -164,7 +164,7 @@ mod tests {
             assert_eq!(manifest::encode(&extents), page);
             // The head expects the length that the page has, so that only the page can be wrong.
             let size_bytes = extents.iter().fold(0, |sum: u64, extent| sum.wrapping_add(extent.len_bytes));
-            let listed = Extent { id: ChunkId::of(page), len_bytes: size_bytes };
+            let listed = Extent { id: ChunkId::from_body(page), len_bytes: size_bytes };
             let read = |_: &ChunkId| Ok(Some(Bytes::copy_from_slice(page)));
             // With two levels, the page lists pages, which have the same content.
             for depth in [1, 2] {

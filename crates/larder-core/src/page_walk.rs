@@ -18,7 +18,7 @@ use std::collections::HashSet;
 /// // 100 chunks of 1000 bytes: too many for the head, so they are listed in a page.
 /// let mut manifest = Manifest::default();
 /// for number in 0..100u8 {
-///     manifest.push(ChunkId::of(&[number]), 1000);
+///     manifest.push(ChunkId::from_body(&[number]), 1000);
 /// }
 /// let mut pages = HashMap::new();
 /// let head = manifest.to_head(|id, page| {
@@ -137,7 +137,8 @@ mod tests {
         let mut repeated = Extent { id: ChunkId([7; 32]), len_bytes: 1 };
         for _ in 0..3 {
             let body = Bytes::from(encode(&[repeated; PAGE_EXTENTS]));
-            repeated = Extent { id: ChunkId::of(&body), len_bytes: repeated.len_bytes * PAGE_EXTENTS as u64 };
+            repeated =
+                Extent { id: ChunkId::from_body(&body), len_bytes: repeated.len_bytes * PAGE_EXTENTS as u64 };
             pages.insert(repeated.id, body);
         }
         let size_bytes = repeated.len_bytes * 2;

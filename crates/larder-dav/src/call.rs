@@ -58,7 +58,7 @@ impl DavCall {
             None => path::parse(&head.uri, &settings.prefix, &settings.projects)?,
         };
         let service = service.about(&place);
-        let conditions = Conditions::of(&head.method, &head.headers)?;
+        let conditions = Conditions::parse(&head.method, &head.headers)?;
         if matches!(head.method.as_str(), "COPY" | "MOVE")
             && let Some(to) = head.headers.get_mut("destination")
             && let Some(encoded) = path::encode_url(to)
@@ -80,7 +80,7 @@ impl DavCall {
     }
 
     pub(crate) fn line(&self) -> RequestLine {
-        RequestLine::of(&self.head)
+        RequestLine::from_request(&self.head)
     }
 
     pub(crate) fn headers(&self) -> &HeaderMap {
@@ -139,7 +139,7 @@ impl DavCall {
     /// Runs `look`, which looks something up and changes nothing. A lookup of a few steps runs on
     /// this thread. A longer one is repeated in the user's queue, and is cancelled if the client
     /// disconnects.
-    pub(crate) async fn look<T: Send + 'static>(
+    pub(crate) async fn read<T: Send + 'static>(
         self: &Arc<Self>,
         look: impl Fn(&DavCall) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {

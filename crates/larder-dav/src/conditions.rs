@@ -45,7 +45,7 @@ impl Conditions {
     ///
     /// # Errors
     /// 400 if If, If-Match or If-None-Match violate their grammar. Invalid dates count as absent.
-    pub(crate) fn of(method: &Method, headers: &HeaderMap) -> Result<Self, Failure> {
+    pub(crate) fn parse(method: &Method, headers: &HeaderMap) -> Result<Self, Failure> {
         // Most requests have no condition. To look for each by its name takes longer.
         if !headers.keys().any(|name| name.as_str().starts_with("if")) {
             return Ok(Self::default());
@@ -173,7 +173,7 @@ mod tests {
             let Ok(value) = HeaderValue::from_bytes(value) else { return };
             for name in &names {
                 let headers = HeaderMap::from_iter([(name.clone(), value.clone())]);
-                drop(Conditions::of(&Method::PUT, &headers));
+                drop(Conditions::parse(&Method::PUT, &headers));
             }
         });
     }

@@ -83,11 +83,11 @@ impl Conditions {
                 Entry::Vacant(free) => {
                     let tokens = tokens.remove(&tag).unwrap_or_default();
                     free.insert(match tag {
-                        None => Some(ResourceState::of(&call.service, own, &tokens)?),
+                        None => Some(ResourceState::read(&call.service, own, &tokens)?),
                         Some(url) => {
                             let named = resource(call, url)?;
                             named
-                                .map(|(service, found)| ResourceState::of(&service, &found, &tokens))
+                                .map(|(service, found)| ResourceState::read(&service, &found, &tokens))
                                 .transpose()?
                         }
                     })
@@ -126,7 +126,7 @@ struct ResourceState {
 }
 
 impl ResourceState {
-    fn of(service: &Service, resolved: &Resolved, tokens: &[&str]) -> Result<Self> {
+    fn read(service: &Service, resolved: &Resolved, tokens: &[&str]) -> Result<Self> {
         let drive = &service.drive;
         let covering = |node, deep| drive.locks().which_cover(tokens, node, deep);
         let (tag, held) = match resolved {

@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn the_log_names_a_failed_request() {
         let request = http::Request::delete("/dav/home/f?query").body(()).expect("the request is valid");
-        let line = RequestLine::of(&request.into_parts().0);
+        let line = RequestLine::from_request(&request.into_parts().0);
         let failure = Failure::from(Error::corrupt("damaged record"));
         let log = logged(Level::WARN, || drop(failure.into_response(&line)));
         assert!(log.contains(r#"method=DELETE path="/dav/home/f" status=500"#), "{log}");
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn only_the_log_has_the_sources_of_an_error() {
         let request = http::Request::get("/dav/home/f").body(()).expect("the request is valid");
-        let line = RequestLine::of(&request.into_parts().0);
+        let line = RequestLine::from_request(&request.into_parts().0);
         let failure = Failure::from(Error::corrupt("damaged chunk").with_source("/srv/larder/segments/7"));
         assert!(failure.what.starts_with("damaged chunk") && !failure.what.contains("/srv"));
         let log = logged(Level::WARN, || drop(failure.into_response(&line)));
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn only_faults_of_the_server_cause_warnings() {
         let request = http::Request::put("/dav/home/f").body(()).expect("the request is valid");
-        let line = RequestLine::of(&request.into_parts().0);
+        let line = RequestLine::from_request(&request.into_parts().0);
         let log = |error: Error| logged(Level::WARN, || drop(Failure::from(error).into_response(&line)));
         assert_eq!(log(Error::unavailable("its owner has paused").elsewhere()), "");
         assert_eq!(log(Error::new(ErrorKind::QuotaExceeded, "the quota is 1 byte")), "");

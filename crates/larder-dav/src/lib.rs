@@ -236,7 +236,7 @@ impl DavService {
 
     /// Returns the projects that a request names, so that they can be passed to [`DavService::with`].
     pub fn named<'a, B>(&self, request: &'a Request<B>) -> NamedProjects<'a> {
-        NamedProjects::of(request, &self.0.settings.prefix)
+        NamedProjects::from_request(request, &self.0.settings.prefix)
     }
 
     /// Answers a request of `user`. Must run on a tokio runtime.
@@ -281,7 +281,7 @@ impl DavService {
         user: User,
         account_check: AccountCheck,
     ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
-        let line = RequestLine::of(&head);
+        let line = RequestLine::from_request(&head);
         Box::pin(async move {
             let call = DavCall::new(self.0.clone(), user, head);
             let answer = match call.map(|call| Arc::new(call.with_account_check(account_check))) {

@@ -14,7 +14,7 @@ impl RequestLine {
         Self { method, uri }
     }
 
-    pub(crate) fn of(head: &request::Parts) -> Self {
+    pub(crate) fn from_request(head: &request::Parts) -> Self {
         Self::new(head.method.clone(), head.uri.clone())
     }
 

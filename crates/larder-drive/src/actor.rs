@@ -94,11 +94,11 @@ impl Authors {
 
     /// Adds to the operations of a commit who makes it.
     pub(crate) fn sign(&self, actor: &Actor, mut ops: Vec<Op>) -> Vec<Op> {
-        ops.extend(self.are_kept.then(|| Op::By(Box::new(self.of(actor)))));
+        ops.extend(self.are_kept.then(|| Op::By(Box::new(self.get(actor)))));
         ops
     }
 
-    fn of(&self, actor: &Actor) -> Author {
+    fn get(&self, actor: &Actor) -> Author {
         let is_local = actor.door == Door::Mount && actor.user.is_empty();
         let user = if is_local { self.name_of(actor.uid) } else { actor.user.clone() };
         Author { user: Some(user).filter(|user| !user.is_empty()), device: actor.device.clone() }

@@ -53,7 +53,7 @@ impl Caches {
         self.chunks.get(id).inspect(|_| _ = self.hits.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(crate) fn keep(&self, id: &ChunkId, body: &Bytes) {
+    pub(crate) fn insert(&self, id: &ChunkId, body: &Bytes) {
         self.chunks.insert(*id, body.clone());
     }
 

@@ -111,7 +111,7 @@ impl Subscribers {
     }
 
     /// Returns once all earlier notifications have taken effect.
-    pub(crate) fn settle(&self) {
+    pub(crate) fn flush(&self) {
         let settle: Vec<Settle> =
             self.0.read().subscribers.iter().filter_map(|subscriber| subscriber.settle.clone()).collect();
         settle.iter().for_each(|settle| settle());

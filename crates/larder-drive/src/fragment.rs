@@ -17,7 +17,7 @@ pub(crate) enum BackingStore {
 
 impl BackingStore {
     /// Returns the backing of an extent from byte `skip` of its `whole` bytes on.
-    pub(crate) fn of(id: ChunkId, skip: u32, whole: u32) -> BackingStore {
+    pub(crate) fn from_chunk(id: ChunkId, skip: u32, whole: u32) -> BackingStore {
         match id {
             ChunkId::HOLE => BackingStore::Hole,
             ChunkId::UNWRITTEN => BackingStore::Unwritten,
@@ -60,10 +60,10 @@ pub(crate) struct Fragment {
 
 impl Fragment {
     /// Creates the fragment for an extent that begins at `at`.
-    pub(crate) fn of(at: u64, extent: Extent) -> Self {
+    pub(crate) fn from_extent(at: u64, extent: Extent) -> Self {
         // No chunk is that long. Reading it finds another length and reports it.
         let whole = u32::try_from(extent.len_bytes).unwrap_or(u32::MAX);
-        Self { at, len: extent.len_bytes, backing: BackingStore::of(extent.id, 0, whole) }
+        Self { at, len: extent.len_bytes, backing: BackingStore::from_chunk(extent.id, 0, whole) }
     }
 
     pub(crate) fn end(&self) -> u64 {

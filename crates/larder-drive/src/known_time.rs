@@ -115,7 +115,7 @@ impl KnownTime {
     /// Compares the clock `now` with known time. Returns the accepted time and, if the clock is too far ahead
     /// of it, by how much. The clock may leap ahead only at the first call in a boot and until
     /// [`BOOTING_NS`], by at most `leap_max_ns` in total.
-    pub(crate) fn look(
+    pub(crate) fn compare(
         &self,
         now: Timestamp,
         uptime_ns: i64,
@@ -173,7 +173,7 @@ mod tests {
         let record = KnownTime::since(Timestamp(10 * DAY_NS), 0).known().encode();
         let at = |now: i64, uptime: i64| {
             let known = KnownTime(Mutex::new(KnownTimeState::decode(&record, 0).expect("record is valid")));
-            let (time, ahead) = known.look(Timestamp(now), uptime, 2 * DAY_NS);
+            let (time, ahead) = known.compare(Timestamp(now), uptime, 2 * DAY_NS);
             (time.0, ahead.map(|ahead| ahead.as_nanos() as i64), known.known().at.0)
         };
         // One day later, slightly behind, far behind, and further ahead than is accepted.
@@ -191,7 +191,7 @@ mod tests {
     fn clock_steps_use_one_shared_allowance() {
         let known = KnownTime::since(Timestamp(0), 0);
         let look = |now: i64, uptime: i64| {
-            let (time, ahead) = known.look(Timestamp(now), uptime, 2 * DAY_NS);
+            let (time, ahead) = known.compare(Timestamp(now), uptime, 2 * DAY_NS);
             (time.0, ahead.map(|ahead| ahead.as_nanos() as i64))
         };
         assert_eq!(look(DAY_NS, 0), (DAY_NS, None));
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn a_clock_leaps_only_at_the_first_look_and_after_a_boot() {
         let look = |known: &KnownTime, now: i64, uptime: i64| {
-            let (time, ahead) = known.look(Timestamp(now), uptime, 9 * DAY_NS);
+            let (time, ahead) = known.compare(Timestamp(now), uptime, 9 * DAY_NS);
             (time.0, ahead.is_some())
         };
         // The drive is opened for the first time five days after the boot.
@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn uptime_applies_only_to_its_own_record_and_boot() {
         let known = KnownTime::since(Timestamp(10 * DAY_NS), 5);
-        known.look(Timestamp(11 * DAY_NS), 5, 2 * DAY_NS);
+        known.compare(Timestamp(11 * DAY_NS), 5, 2 * DAY_NS);
         let kept = known.known();
         let record = known.known().encode_uptime("a");
         let read = KnownTimeState::decode(&kept.encode(), 9).expect("record is valid");

@@ -33,7 +33,7 @@ impl From<Errno> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self { errno: of(&error), cause: Some(error) }
+        Self { errno: from_error(&error), cause: Some(error) }
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn of_read(error: Error) -> Failure {
     }
 }
 
-fn of(error: &Error) -> Errno {
+fn from_error(error: &Error) -> Errno {
     match error.kind() {
         ErrorKind::NotFound => Errno::ENOENT,
         ErrorKind::Exists => Errno::EEXIST,
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn kinds_map_to_the_errnos_that_programs_expect() {
-        let of_kind = |kind| i32::from(of(&Error::new(kind, "x")));
+        let of_kind = |kind| i32::from(from_error(&Error::new(kind, "x")));
         let expected = [
             (ErrorKind::NotFound, libc::ENOENT),
             (ErrorKind::Exists, libc::EEXIST),
@@ -145,14 +145,14 @@ mod tests {
     #[test]
     fn a_long_name_is_enametoolong() {
         let long = larder_core::Name::new([b'x'; 256]).expect_err("a name has at most 255 bytes");
-        assert_eq!(i32::from(of(&long)), libc::ENAMETOOLONG);
+        assert_eq!(i32::from(from_error(&long)), libc::ENAMETOOLONG);
     }
 
     #[test]
     fn programs_see_why_the_disk_refuses_a_change() {
         for errno in [libc::ENOMEM, libc::EDQUOT, libc::EFBIG, libc::EROFS, libc::ENOSPC] {
             let source = std::io::Error::from_raw_os_error(errno);
-            assert_eq!(i32::from(of(&Error::io("x", source))), errno);
+            assert_eq!(i32::from(from_error(&Error::io("x", source))), errno);
         }
     }
 

@@ -184,7 +184,7 @@ fn subscribe(view: &View) -> Subscription {
     let noting = view.invalidator.clone();
     let settling = view.invalidator.clone();
     let settle = move || {
-        if !settling.settle(NOTIFY_WAIT) {
+        if !settling.flush(NOTIFY_WAIT) {
             tracing::debug!("kernel notification timed out");
         }
     };
@@ -307,8 +307,8 @@ impl FuseMount {
 
     /// Waits until the kernel has been notified of every earlier commit through another door. Returns false
     /// after `limit`.
-    pub fn settle(&self, limit: Duration) -> bool {
-        self.view.invalidator.settle(limit)
+    pub fn wait_notified(&self, limit: Duration) -> bool {
+        self.view.invalidator.flush(limit)
     }
 
     /// Commits everything written so far.
@@ -355,7 +355,7 @@ impl FuseMount {
     /// Unmounts. If the mount is still in use after a while, here or in a container that has a copy of it,
     /// aborts the connection.
     fn detach(&self) {
-        let switch = attach::Switch::of(self.device.minor);
+        let switch = attach::Switch::open(self.device.minor);
         match self.view.standby.get().filter(|standby| standby.is_of_root()) {
             // If the mount stays in use, `StandbyClient::end` aborts the connection.
             Some(standby) => standby.take_away(),

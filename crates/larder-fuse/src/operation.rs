@@ -69,7 +69,7 @@ impl Operation {
         let ino = self.ino;
         let pid = self.pid;
         let outcome = catch_unwind(AssertUnwindSafe(work));
-        let counts = self.requests.of(self.op);
+        let counts = self.requests.counts_for(self.op);
         let now = self.clock.monotonic();
         counts.durations.record(now.saturating_sub(self.arrived));
         match outcome {
@@ -381,7 +381,7 @@ mod tests {
     fn a_request_is_counted_with_its_wait_and_its_outcome() {
         let (op, counted, time) = read();
         let counts = || {
-            let read = counted.of(Op::Read);
+            let read = counted.counts_for(Op::Read);
             let [refused, failed] = [&read.refused, &read.failed].map(|count| count.load(Ordering::Relaxed));
             (read.durations.counts().total(), refused, failed, counted.in_flight())
         };
@@ -389,9 +389,9 @@ mod tests {
         time.advance(3_000_000);
         assert_eq!(op.run(|| -> FuseResult<()> { Err(Errno::ENOENT.into()) }), Err(Errno::ENOENT));
         assert_eq!(counts(), (1, 1, 0, 0));
-        assert_eq!(counted.of(Op::Read).durations.counts().sum, Duration::from_millis(3));
+        assert_eq!(counted.counts_for(Op::Read).durations.counts().sum, Duration::from_millis(3));
         let (dropped, counted, _) = read();
         drop(dropped);
-        assert_eq!((counted.in_flight(), counted.of(Op::Read).durations.counts().total()), (0, 0));
+        assert_eq!((counted.in_flight(), counted.counts_for(Op::Read).durations.counts().total()), (0, 0));
     }
 }

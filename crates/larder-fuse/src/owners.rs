@@ -27,7 +27,7 @@ pub(crate) enum Owners {
 
 impl Owners {
     /// Returns the owners for a mount that this process makes.
-    pub(crate) fn of(options: &FuseOptions) -> Self {
+    pub(crate) fn from_options(options: &FuseOptions) -> Self {
         let (uid, gid) = own_ids();
         if options.default_permissions { Self::Stored } else { Self::Mounter { uid, gid } }
     }

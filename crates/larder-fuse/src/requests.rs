@@ -122,7 +122,7 @@ impl Requests {
         self.logged_s.swap(now.as_secs(), Ordering::Relaxed) != now.as_secs()
     }
 
-    pub(crate) fn of(&self, op: Op) -> &OperationCounts {
+    pub(crate) fn counts_for(&self, op: Op) -> &OperationCounts {
         &self.operations[op as usize]
     }
 

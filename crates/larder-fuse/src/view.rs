@@ -61,7 +61,7 @@ impl View {
         let mount = drive.mount();
         let folders = OpenFolders::default();
         let unlinked_inodes = UnlinkedInodes::default();
-        let invalidator = Arc::new(Invalidator::of(mount.number()));
+        let invalidator = Arc::new(Invalidator::new(mount.number()));
         let running_executables = RunningExecutables::default();
         Self {
             drive,
@@ -74,7 +74,7 @@ impl View {
             running_executables,
             refused_threads: Mutex::default(),
             requests: options.requests.clone(),
-            owners: Owners::of(options),
+            owners: Owners::from_options(options),
             allows_idmap: options.allow_idmap,
             command: options.command,
             commands: Mutex::default(),

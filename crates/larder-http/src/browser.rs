@@ -122,7 +122,7 @@ impl RequestGuard {
         let origin = origin.filter(|origin| is_of_host(origin, &host)).map(str::to_owned);
         let scheme = if self.is_secure(client, headers) { "https" } else { "http" };
         let origin = origin.unwrap_or_else(|| format!("{scheme}://{host}"));
-        format!("{origin}{}", BasePath::of(request.extensions()))
+        format!("{origin}{}", BasePath::from_request(request.extensions()))
     }
 }
 
@@ -321,7 +321,7 @@ mod tests {
             let mut request =
                 Request::builder().uri(url).header(name, value).body(()).expect("the request is valid");
             guard.receive(&mut request, peer.parse().expect("the address is valid"));
-            [request.uri().path(), BasePath::of(request.extensions())].map(str::to_owned)
+            [request.uri().path(), BasePath::from_request(request.extensions())].map(str::to_owned)
         };
         let public_url = Some("https://drive.example/drive");
         let client = ["x-forwarded-for", "198.51.100.7"];

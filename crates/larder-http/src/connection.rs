@@ -117,7 +117,7 @@ impl Connection {
                 awaits_answer.store(false, Ordering::Relaxed);
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     open_socket.upgrade();
-                    busy.0.keep();
+                    busy.0.mark_upgraded();
                 } else if !read_rest(unread, &busy.0, &account.access).await {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -231,7 +231,7 @@ fn protocol() -> http1::Builder {
 /// Reads the rest of a body that a service did not read. Returns false if the connection must close after the
 /// answer.
 async fn read_rest(unread: Option<UnreadBody>, slot: &ConnectionSlot, access: &ConnectionAccess) -> bool {
-    let rest = unread.and_then(|unread| unread.rest());
+    let rest = unread.and_then(|unread| unread.remaining());
     let is_stranger = access.stranger().is_some();
     if rest.is_some() || is_stranger {
         // Clients that send slowly must not keep others from connecting.

@@ -203,7 +203,7 @@ impl ConnectionSlot {
     }
 
     /// Marks the connection as busy until it closes, because it no longer carries requests.
-    pub(crate) fn keep(&self) {
+    pub(crate) fn mark_upgraded(&self) {
         let mut state = self.pool.state.lock();
         let has_room = state.sockets < self.pool.sockets_max;
         let Some(connection) = state.connections.get_mut(&self.id) else { return };
@@ -346,7 +346,7 @@ mod tests {
     fn sockets_take_no_place_of_requests_up_to_their_limit() {
         let pool = ConnectionPool::new(2, 1);
         let sockets: Vec<ConnectionSlot> = (1..=2).filter_map(|n| pool.enter(ip(n))).collect();
-        sockets.iter().for_each(ConnectionSlot::keep);
+        sockets.iter().for_each(ConnectionSlot::mark_upgraded);
         let third = pool.enter(ip(3)).expect("one of the sockets takes no place");
         third.busy();
         assert!(pool.enter(ip(4)).is_none());

@@ -210,7 +210,7 @@ impl DavProjects {
 
     /// Returns the drive of a project, or the part of it that the rules of the caller's device show.
     fn view(&self, caller: &Caller, project: &ProjectHandle) -> Result<Arc<Drive>> {
-        caller.token().map_or_else(|| Ok(project.drive.clone()), |device| self.views.of(project, device))
+        caller.token().map_or_else(|| Ok(project.drive.clone()), |device| self.views.get(project, device))
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct SentForm(String);
 
 impl SentForm {
     /// Reads a form from the body of a request. Returns `None` for one that is too long or incomplete.
-    pub(crate) async fn of(body: Body) -> Option<Self> {
+    pub(crate) async fn read(body: Body) -> Option<Self> {
         let form = to_bytes(body, FORM_MAX_BYTES).await.ok()?;
         Some(Self(String::from_utf8_lossy(&form).into_owned()))
     }

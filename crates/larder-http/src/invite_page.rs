@@ -57,7 +57,7 @@ async fn accept(
     if invitation.status != StatusCode::OK {
         return shown(&invitation, None);
     }
-    let Some(form) = SentForm::of(body).await else { return StatusCode::BAD_REQUEST.into_response() };
+    let Some(form) = SentForm::read(body).await else { return StatusCode::BAD_REQUEST.into_response() };
     let sender = described(client.address, &head.headers);
     let log_in = |sent| pages.auth.log_in(sent, &head.headers, client.address);
     let mut account = String::new();

@@ -107,7 +107,7 @@ async fn app(request: Request) -> Response {
         // It names the present files of the app.
         (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
     ];
-    (headers, larder_web::page(BasePath::of(request.extensions()))).into_response()
+    (headers, larder_web::page(BasePath::from_request(request.extensions()))).into_response()
 }
 
 /// Returns a file of the web app.

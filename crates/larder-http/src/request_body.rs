@@ -84,7 +84,7 @@ fn waits(headers: &HeaderMap) -> bool {
 
 impl UnreadBody {
     /// Returns the rest, or `None` if the body was read to its end.
-    pub(crate) fn rest(&self) -> Option<Rest> {
+    pub(crate) fn remaining(&self) -> Option<Rest> {
         self.0.lock().take()
     }
 }

@@ -129,7 +129,7 @@ impl Web {
         if path == LOG_IN && request.method() == Method::POST {
             Box::pin(self.log_in(request, None, client, connection)).await
         } else if is_below(path, "/api") {
-            let base = BasePath::of(request.extensions()).to_owned();
+            let base = BasePath::from_request(request.extensions()).to_owned();
             tus::with_address_below(self.api(request, client, connection).await, &base)
         } else if is_below(path, "/dav") || request.method().as_str() == "PROPFIND" {
             // Explorer and Finder list the folders above a drive, too.
@@ -171,7 +171,7 @@ impl Web {
             Err(refusal) => return self.refuse(&refusal, client.address),
         };
         let team = self.auth.team();
-        let base = BasePath::of(request.extensions()).to_owned();
+        let base = BasePath::from_request(request.extensions()).to_owned();
         let access = &connection.access;
         access.depend_on_caller(&caller);
         let uploads = Uploads { api: &self.api, dav: &self.dav, team, caller, access, base: &base };
@@ -216,7 +216,7 @@ impl Web {
                 if let Some(files) = files {
                     service = self.dav.for_nextcloud(&service, &files.prefix);
                 }
-                let service = service.behind(BasePath::of(request.extensions()));
+                let service = service.behind(BasePath::from_request(request.extensions()));
                 service.handle_while(request, user, account_check).await.map(Body::new)
             }
             Err(error) => self.not_entered(&error, address),

@@ -103,7 +103,7 @@ impl Bucket {
     }
 
     /// Reduces the contents to one piece. Called after a pause, so that a pause does not allow a burst.
-    pub fn settle(&self, now: Tick) {
+    pub fn limit_burst(&self, now: Tick) {
         self.clock.set(now);
         let piece_cells = u32::try_from(self.piece_bytes / self.cell_bytes + 1).unwrap_or(u32::MAX);
         self.drain(self.burst_cells.saturating_sub(piece_cells));

@@ -157,7 +157,7 @@ impl Throttle {
             if let (0, Some((rate, bucket))) = (node.waiting, &node.limit)
                 && now.since(node.last_grant) >= bucket.fill_time(*rate)
             {
-                bucket.settle(now);
+                bucket.limit_burst(now);
             }
             node.waiting += 1;
             at = node.parent;

@@ -124,7 +124,7 @@ impl ChunkConnections {
             chunk_connection.socket = socket;
             json
         });
-        self.keep(chunk_connection);
+        self.put_back(chunk_connection);
         done
     }
 
@@ -139,7 +139,7 @@ impl ChunkConnections {
             && let Ok(socket) = runtime.block_on(connection.unless_ended(open))
         {
             chunk_connection.socket = Some(socket);
-            self.keep(chunk_connection);
+            self.put_back(chunk_connection);
         }
     }
 
@@ -149,7 +149,7 @@ impl ChunkConnections {
     }
 
     /// Keeps a connection for the next call, if it is open.
-    fn keep(&self, chunk_connection: ChunkConnection) {
+    fn put_back(&self, chunk_connection: ChunkConnection) {
         let mut idle = self.0.lock();
         if chunk_connection.socket.is_some() && idle.len() < IDLE_MAX {
             idle.push(chunk_connection);

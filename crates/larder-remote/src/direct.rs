@@ -66,7 +66,7 @@ impl DirectDevices {
             let fetched =
                 device.chunk_connections.fetch(&device.connection, &way.path, wanted, &mut |at, body| {
                     is_absent = body.is_none();
-                    let right = body.filter(|body| ChunkId::of(body) == wanted.ids[at]);
+                    let right = body.filter(|body| ChunkId::from_body(body) == wanted.ids[at]);
                     let right = right.ok_or_else(|| Error::corrupt("the device sent another chunk"))?;
                     arrived(at, Some(right)).inspect_err(|_| is_refused = true)?;
                     count = at + 1;

@@ -37,7 +37,7 @@ impl KnownHolders {
     ///
     /// One call at a time asks the server. If that does not answer, the others do not wait, so programs that
     /// ask for many files do not occupy all threads of a mount.
-    pub(crate) fn of(&self, connection: &ApiClient, project: &str, path: &DrivePath) -> Vec<String> {
+    pub(crate) fn get(&self, connection: &ApiClient, project: &str, path: &DrivePath) -> Vec<String> {
         let url = url(project, path);
         let turn_wait = if self.is_silent.load(Ordering::Relaxed) { Duration::ZERO } else { TURN_WAIT };
         let Some(mut last) = self.last.try_lock_for(turn_wait) else { return Vec::new() };

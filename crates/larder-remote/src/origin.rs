@@ -191,7 +191,7 @@ impl Origin for HttpOrigin {
     }
 
     fn held_by(&self, path: &DrivePath) -> Vec<String> {
-        self.known_holders.of(&self.connection, &self.project, path)
+        self.known_holders.get(&self.connection, &self.project, path)
     }
 
     fn prepare(&self) {

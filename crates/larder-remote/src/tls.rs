@@ -67,7 +67,7 @@ pub struct DistrustedCertificate {
 
 impl DistrustedCertificate {
     /// Returns the certificate that caused `error`, if one did.
-    pub fn of(error: &Error) -> Option<&Self> {
+    pub fn from_error(error: &Error) -> Option<&Self> {
         causes(error).find_map(|cause| cause.downcast_ref())
     }
 

@@ -43,7 +43,7 @@ impl HttpOrigin {
         debug_assert!(bytes <= SENT_MAX_BYTES + 4 * bodies.len(), "within the limits of the protocol");
         debug_assert!(bodies.len() <= SENT_MAX, "within the limits of the protocol");
         let came = self.post("/chunks", frames, bodies.len() * CHUNK_ID_BYTES)?;
-        let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::of(body)).collect();
+        let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::from_body(body)).collect();
         if read_ids(&came).is_some_and(|came| came == ids) {
             Ok(())
         } else {

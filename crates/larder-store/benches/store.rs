@@ -62,7 +62,7 @@ fn ingest(folder: &Path) {
     let lease = store.lease();
     for i in 0..(INGEST_BYTES / CHUNK_BYTES) as u64 {
         let body = noise.numbered(i, CHUNK_BYTES);
-        store.put(&lease, &ChunkId::of(body), body).expect("the content is stored");
+        store.put(&lease, &ChunkId::from_body(body), body).expect("the content is stored");
         unsynced += CHUNK_BYTES;
         if unsynced >= SYNC_BYTES {
             store.sync().expect("the log is durable");
@@ -78,7 +78,7 @@ fn get(folder: &Path) {
     let store = open(folder);
     let mut noise = Noise::new();
     let count = (INGEST_BYTES / CHUNK_BYTES) as u64;
-    let ids: Vec<ChunkId> = (0..count).map(|i| ChunkId::of(noise.numbered(i, CHUNK_BYTES))).collect();
+    let ids: Vec<ChunkId> = (0..count).map(|i| ChunkId::from_body(noise.numbered(i, CHUNK_BYTES))).collect();
     let begun = Instant::now();
     for id in &ids {
         assert_eq!(store.get(id).expect("chunk exists").len(), CHUNK_BYTES);
@@ -114,7 +114,7 @@ fn commits(folder: &Path) {
                     for _ in 0..each {
                         let i = next.fetch_add(1, Ordering::Relaxed);
                         let body = noise.numbered(i, 4096);
-                        store.put(&lease, &ChunkId::of(body), body).expect("the content is stored");
+                        store.put(&lease, &ChunkId::from_body(body), body).expect("the content is stored");
                         let position = store.kv().apply(small(i)).expect("the change is committed");
                         store.kv().wait_durable(position).expect("the log is durable");
                     }
@@ -145,7 +145,7 @@ fn files(folder: &Path) {
     let lease = store.lease();
     for i in 0..FILES {
         let body = noise.numbered(i + (1 << 40), if i % 4 == 0 { 40_000 } else { 4096 });
-        store.put(&lease, &ChunkId::of(body), body).expect("the content is stored");
+        store.put(&lease, &ChunkId::from_body(body), body).expect("the content is stored");
         store.kv().apply(small(i)).expect("the change is committed");
     }
     let speed = FILES as f64 / begun.elapsed().as_secs_f64();
@@ -188,7 +188,7 @@ fn collect(folder: &Path) {
     let collected = store.collect(
         |mark| {
             for i in (0..(INGEST_BYTES / CHUNK_BYTES) as u64).step_by(2) {
-                mark(&ChunkId::of(noise.numbered(i, CHUNK_BYTES)));
+                mark(&ChunkId::from_body(noise.numbered(i, CHUNK_BYTES)));
                 kept += 1;
             }
             Ok(0)

@@ -42,7 +42,7 @@ pub enum Put {
 /// let store = MemoryChunks::default();
 /// let lease = store.lease(); // keep it until a commit refers to the chunk
 /// let body: &[u8] = b"hello";
-/// let id = ChunkId::of(body);
+/// let id = ChunkId::from_body(body);
 /// assert_eq!(store.put(&lease, &id, body)?, Put::New { stored_bytes: 5 });
 /// assert_eq!(store.put(&lease, &id, body)?, Put::Known);
 /// assert_eq!(store.get(&id)?, body);

@@ -117,7 +117,7 @@ mod tests {
         let fetched = cache.over(store.clone());
         let ids: Vec<ChunkId> = (0..4_u8)
             .map(|number| {
-                let id = ChunkId::of(&[number]);
+                let id = ChunkId::from_body(&[number]);
                 fetched.put(&fetched.lease(), &id, &[number]).expect("the chunk is stored");
                 // Each chunk in a group of its own.
                 if let Some(group) = cache.0.lock().back_mut() {
@@ -138,7 +138,7 @@ mod tests {
         let cache = HeldCache::default();
         let chunks = MemoryChunks::default();
         assert!(cache.has_room());
-        cache.protect(&chunks, &ChunkId::of(b"a"), LIMIT_BYTES);
+        cache.protect(&chunks, &ChunkId::from_body(b"a"), LIMIT_BYTES);
         assert!(!cache.has_room());
         cache.evict();
         assert!(cache.has_room());

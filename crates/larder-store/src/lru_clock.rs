@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn recent_uses_are_known_and_memory_is_bounded() {
         let recent = LruClock::default();
-        let id = |i: u64| ChunkId::of(&i.to_le_bytes());
+        let id = |i: u64| ChunkId::from_body(&i.to_le_bytes());
         (0..KNOWN_MAX as u64).for_each(|i| recent.used(&id(i)));
         let last = recent.last_use(&id(KNOWN_MAX as u64 - 1));
         recent.used(&id(KNOWN_MAX as u64 - 2));

@@ -19,7 +19,7 @@ pub(crate) fn fetch_manifest(origin: &dyn Origin, node: NodeId, head: &Head) -> 
         let mut pages = HashMap::new();
         origin.chunks(node, &wanted, &Cancel::new(), &mut |at, body| {
             let body = body.ok_or_else(replaced)?;
-            if ChunkId::of(&body) != wanted[at] {
+            if ChunkId::from_body(&body) != wanted[at] {
                 return Err(wrong_bytes());
             }
             pages.insert(wanted[at], body);

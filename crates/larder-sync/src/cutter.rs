@@ -209,14 +209,15 @@ impl<'a> Cutter<'a> {
         let Extent { id, len_bytes } = self.known.at(place).filter(|known| known.start == place)?.extent;
         let len = len_bytes as usize;
         let body = self.bytes.get(at..at + len)?;
-        let is_same = if id.is_hole() { body.iter().all(|byte| *byte == 0) } else { ChunkId::of(body) == id };
+        let is_same =
+            if id.is_hole() { body.iter().all(|byte| *byte == 0) } else { ChunkId::from_body(body) == id };
         is_same.then_some(ChunkCut { at, len, id, shift })
     }
 
     /// Searches for the end of the chunk at `at`.
     fn cut_at(&self, at: usize, shift: u64) -> ChunkCut {
         let len = chunker::cut(&self.bytes[at..]);
-        let id = ChunkId::of(&self.bytes[at..at + len]);
+        let id = ChunkId::from_body(&self.bytes[at..at + len]);
         let place = shift.wrapping_add(at as u64);
         let is_there =
             self.known.at(place).is_some_and(|known| known.start == place && known.extent.id == id);
@@ -314,7 +315,7 @@ mod tests {
     fn content_that_was_cut_elsewhere_keeps_its_chunks() {
         let data = Random::seeded().bytes(20 * MIB);
         let mut chunks = Manifest::default();
-        data.chunks(300_001).for_each(|body| chunks.push(ChunkId::of(body), body.len() as u64));
+        data.chunks(300_001).for_each(|body| chunks.push(ChunkId::from_body(body), body.len() as u64));
         chunks.push(ChunkId::HOLE, 5 * MIB as u64 + 7);
         let content = [data, vec![0; 5 * MIB + 7]].concat();
         let chunks = Arc::new(chunks);

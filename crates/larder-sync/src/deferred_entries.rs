@@ -29,7 +29,7 @@ struct Change {
 }
 
 impl Change {
-    fn of(step: &OutboxStep) -> Self {
+    fn from_step(step: &OutboxStep) -> Self {
         if let OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } = step {
             return Self { names: vec![], subjects: vec![], attrs: Some(*node), folders: vec![] };
         }
@@ -44,7 +44,7 @@ impl DeferredEntries {
     /// Adds a deferred entry.
     pub fn add(&mut self, entry: &QueuedEntry) {
         for step in &entry.steps {
-            let change = Change::of(step);
+            let change = Change::from_step(step);
             self.names.extend(change.names);
             self.subjects.extend(change.subjects);
             self.attrs.extend(change.attrs);
@@ -60,7 +60,7 @@ impl DeferredEntries {
     /// before. The removal of a tree waits for all.
     pub fn blocks(&self, entry: &QueuedEntry) -> bool {
         entry.steps.iter().any(|step| {
-            let change = Change::of(step);
+            let change = Change::from_step(step);
             let is_changed = |id: &NodeId| self.subjects.contains(id) || self.attrs.contains(id);
             change.names.iter().any(|name| self.names.contains(name))
                 || change.attrs.iter().any(is_changed)

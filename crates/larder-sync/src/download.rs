@@ -23,7 +23,7 @@ pub const PART_SUFFIX: &str = ".larder-part";
 /// Chunks in one request: about 8 MiB.
 const BATCH: usize = 32;
 /// The chunk that a long run of zeros consists of.
-static ZEROS: LazyLock<ChunkId> = LazyLock::new(|| ChunkId::of(&vec![0; chunker::MAX_BYTES]));
+static ZEROS: LazyLock<ChunkId> = LazyLock::new(|| ChunkId::from_body(&vec![0; chunker::MAX_BYTES]));
 
 /// The content of a file at a server, on its way into a local file.
 pub struct Download<'a> {
@@ -100,7 +100,7 @@ impl<'a> Download<'a> {
             if located.start < had_bytes {
                 body.resize(length, 0);
                 file.read_exact_at(&mut body, located.start).map_err(failed)?;
-                if ChunkId::of(&body) == id {
+                if ChunkId::from_body(&body) == id {
                     continue;
                 }
             }
@@ -236,7 +236,7 @@ impl<'a> Download<'a> {
             let body = body.ok_or_else(replaced)?;
             self.received_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
             match left[at].take() {
-                Some(wanted) if ChunkId::of(&body) == wanted.id => self.write(&wanted, &body, file),
+                Some(wanted) if ChunkId::from_body(&body) == wanted.id => self.write(&wanted, &body, file),
                 _ => Ok(()),
             }
         });

@@ -259,7 +259,7 @@ impl PinTask {
             return Ok(());
         }
         let is_pinned = node.is_file() && self.placement(id)? == Placement::Pinned;
-        if is_pinned { self.keep(id) } else { Ok(()) }
+        if is_pinned { self.queue_file(id) } else { Ok(()) }
     }
 
     /// Fetches the pinned files among the next entries of a folder. Adds the rest of it and its subfolders to
@@ -273,7 +273,7 @@ impl PinTask {
             if entry.node.is_folder() {
                 rest.push(FolderCursor { folder: id, after: None });
             } else if is_pinned {
-                match self.keep(id) {
+                match self.queue_file(id) {
                     // A file that fails must not stop the others.
                     Err(Stop::Failed(error)) => self.set_aside(Next::Node(id), &error),
                     kept => kept?,
@@ -309,7 +309,7 @@ impl PinTask {
     }
 
     /// Queues the missing chunks of a file for fetching. Waits while too many files are queued.
-    fn keep(&self, id: NodeId) -> Result<(), Stop> {
+    fn queue_file(&self, id: NodeId) -> Result<(), Stop> {
         let Some(fetch) = self.drive.fetching() else { return Ok(()) };
         while fetch.pin(id)? == Pinned::Full {
             self.queue.pause(FULL);

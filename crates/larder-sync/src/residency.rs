@@ -24,7 +24,7 @@ impl PathResidency {
     ///
     /// # Errors
     /// `NotFound` if there is no such path; errors of the store.
-    pub fn of(
+    pub fn read(
         drive: &Drive,
         known: &dyn Catalog,
         device_rules: &DeviceRules,

@@ -186,7 +186,7 @@ impl FolderChanges {
     }
 
     /// Waits for `pause`, or until this has ended.
-    pub fn rest(&self, pause: Duration) {
+    pub fn pause(&self, pause: Duration) {
         let mut state = self.state.lock();
         self.changed.wait_while_for(&mut state, |state| !state.has_ended, pause);
     }

@@ -161,7 +161,7 @@ impl Repeats {
             return Ok(FirstAnswer::OfAnotherBody);
         }
         let answer = request.sealer.open("", &record.answer);
-        self.records.settle()?;
+        self.records.wait_durable()?;
         answer.map(FirstAnswer::Same).ok_or_else(|| Error::corrupt("damaged answer to an earlier request"))
     }
 

@@ -170,7 +170,9 @@ impl Members {
             by.must_have_password()?;
         }
         retry(|| {
-            let Some(seen) = self.records.member(found.number, user)? else { return self.records.settle() };
+            let Some(seen) = self.records.member(found.number, user)? else {
+                return self.records.wait_durable();
+            };
             if self.records.leaving(user)?.is_some() {
                 // The removal of the user also ends this membership.
                 return Ok(());

@@ -219,7 +219,7 @@ impl Projects {
             let Versioned { version, record: before } = self.find_managed(by, project)?;
             let number = before.number;
             if let Some(purge_at) = before.purge_at {
-                return self.records.settle().map(|()| (number, purge_at));
+                return self.records.wait_durable().map(|()| (number, purge_at));
             }
             if before.number == ProjectNumber::HOME {
                 return Err(Error::denied("`home` cannot be deleted"));
@@ -245,7 +245,7 @@ impl Projects {
             let Versioned { version, record: before } = self.find_managed(by, project)?;
             let number = before.number;
             if before.purge_at.is_none() {
-                return self.records.settle().map(|()| number);
+                return self.records.wait_durable().map(|()| number);
             }
             self.drives.check_place_again(number)?;
             let mut changes = RecordChanges::default();

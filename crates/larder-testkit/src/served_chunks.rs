@@ -37,7 +37,7 @@ struct State {
 impl ServedChunks {
     /// Adds a chunk and returns its id.
     pub fn add(&self, body: Bytes) -> ChunkId {
-        let id = ChunkId::of(&body);
+        let id = ChunkId::from_body(&body);
         self.state.lock().bodies.insert(id, body);
         id
     }

@@ -51,7 +51,7 @@ impl Edge {
     const ALL: [Edge; 3] = [Edge::Row, Edge::Wall, Edge::Page];
 
     /// Returns the edge with this number of pixels.
-    pub fn of(pixels: u32) -> Option<Self> {
+    pub fn from_pixels(pixels: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|edge| edge.pixels() == pixels)
     }
 
@@ -124,7 +124,7 @@ impl Thumbnails {
     ///
     /// # Errors
     /// Errors of reading the content; those of [`larder_core::stop::check`].
-    pub fn of(&self, content: &dyn Content, edge: Edge) -> Result<Option<Vec<u8>>> {
+    pub fn get(&self, content: &dyn Content, edge: Edge) -> Result<Option<Vec<u8>>> {
         let name = format!("{}-{}", hex::digits(&content.digest()), edge.pixels());
         if let Some(sealed) = self.shelf.read(&name)
             && let Some(known) = self.cipher.open(&name, sealed)?

@@ -21,7 +21,7 @@ pub fn painter() -> Option<ExitCode> {
         return Some(ExitCode::FAILURE);
     }
     let edge = task.to_str().and_then(|text| text.parse().ok());
-    let is_made = edge.and_then(Edge::of).is_some_and(|edge| paint_input(edge).is_ok());
+    let is_made = edge.and_then(Edge::from_pixels).is_some_and(|edge| paint_input(edge).is_ok());
     Some(if is_made { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -88,15 +88,15 @@ impl CliContext {
     /// drive.
     ///
     /// # Errors
-    /// Errors from [`DriveTarget::of`].
+    /// Errors from [`DriveTarget::resolve`].
     pub fn target(&self, path: &Path) -> Result<DriveTarget> {
-        if self.common.data.is_some() { DriveTarget::of(path) } else { DriveTarget::find(path) }
+        if self.common.data.is_some() { DriveTarget::resolve(path) } else { DriveTarget::find(path) }
     }
 
     /// Returns the settings of the store that holds `path`, and the path in its drive.
     ///
     /// # Errors
-    /// Errors from [`DriveTarget::of`] and [`Config::store`].
+    /// Errors from [`DriveTarget::resolve`] and [`Config::store`].
     pub fn resolve(&self, path: &Path) -> Result<(StoreSettings, Vec<u8>)> {
         let target = self.target(path)?;
         if target.source.is_none() {
@@ -151,7 +151,7 @@ impl CliContext {
     /// Same as [`CliContext::resolve_all_on_device`].
     pub fn resolve_folders(&self, path: Option<&Path>) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
         let here = Path::new(".");
-        let is_in_mount = || DriveTarget::of(here).is_ok_and(|target| target.source.is_some());
+        let is_in_mount = || DriveTarget::resolve(here).is_ok_and(|target| target.source.is_some());
         if path.is_none() && is_in_mount() {
             return Ok(vec![self.resolve(here)?]);
         }

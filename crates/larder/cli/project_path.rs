@@ -32,15 +32,15 @@ impl ProjectPath {
     ///
     /// # Errors
     /// `Invalid` for a path of this machine that is in no mount, for a URL, and for a name in a mount that is
-    /// not UTF-8; errors from [`DriveTarget::of`].
+    /// not UTF-8; errors from [`DriveTarget::resolve`].
     pub fn parse(argument: &str) -> Result<Self> {
         let is_here = is_on_this_machine(argument);
-        let target = DriveTarget::of(Path::new(argument));
+        let target = DriveTarget::resolve(Path::new(argument));
         let target = if is_here { Some(target?) } else { target.ok() };
         if let Some((data, target)) = target.and_then(|target| Some((target.source.clone()?, target))) {
             let path = String::from_utf8(target.bytes());
             let path = path.map_err(|_| Error::invalid(format!("{argument}: its name is not UTF-8")))?;
-            let (source, project) = match RemoteAddress::of(&data)? {
+            let (source, project) = match RemoteAddress::read(&data)? {
                 Some(at) => (ProjectSource::Server(at.server.clone()), at.lasting_project().to_owned()),
                 None => (ProjectSource::Drive(data), HOME.to_owned()),
             };

@@ -30,18 +30,18 @@ impl DriveTarget {
     /// # Errors
     /// `Invalid` if it is not a valid path, and for a folder with all projects of a server; `Denied` in a
     /// mount by another user; errors from reading the mount table.
-    pub fn of(argument: &Path) -> Result<Self> {
+    pub fn resolve(argument: &Path) -> Result<Self> {
         check_single(argument)?;
         Self::in_mounts(&mount_table::all()?, argument, &lexical(&absolute(argument)?))
     }
 
-    /// Does the same as [`DriveTarget::of`]. In addition, `argument` may begin with the name of a project
-    /// that is mounted on this machine, such as `photos/2026`.
+    /// Does the same as [`DriveTarget::resolve`]. In addition, `argument` may begin with the name of a
+    /// project that is mounted on this machine, such as `photos/2026`.
     ///
     /// # Errors
-    /// Same as [`DriveTarget::of`].
+    /// Same as [`DriveTarget::resolve`].
     pub fn find(argument: &Path) -> Result<Self> {
-        let target = Self::of(argument)?;
+        let target = Self::resolve(argument)?;
         let mut names = argument.components();
         let Some(Component::Normal(project)) = names.next().filter(|_| target.source.is_none()) else {
             return Ok(target);
@@ -91,13 +91,13 @@ impl DriveTarget {
 /// Returns true if `mount` shows the project at `address`.
 pub fn shows(mount: &MountEntry, address: &RemoteAddress) -> bool {
     let is_there = |at: RemoteAddress| at.server == address.server;
-    let is_of_server = RemoteAddress::of(&mount.source).ok().flatten().is_some_and(is_there);
+    let is_of_server = RemoteAddress::read(&mount.source).ok().flatten().is_some_and(is_there);
     is_of_server && has_project(mount, address.project.as_ref())
 }
 
 /// Returns true if `mount` shows the project that the user knows as `name`.
 fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
-    match RemoteAddress::of(&mount.source) {
+    match RemoteAddress::read(&mount.source) {
         Ok(Some(address)) if name == &*address.project || name == address.lasting_project() => true,
         // A mount among all projects of a server knows only the id, but its folder has the name.
         Ok(Some(_)) => {
@@ -145,9 +145,9 @@ pub fn absolute(path: &Path) -> Result<PathBuf> {
 /// Checks that a folder can be synchronised: that it is in no mount.
 ///
 /// # Errors
-/// `Invalid` for a folder in a mount; errors from [`DriveTarget::of`].
+/// `Invalid` for a folder in a mount; errors from [`DriveTarget::resolve`].
 pub fn check_outside(dir: &Path) -> Result<()> {
-    if DriveTarget::of(dir)?.source.is_some() {
+    if DriveTarget::resolve(dir)?.source.is_some() {
         let what = format!("{} is in a Larder mount, which is synchronised already", dir.display());
         return Err(Error::invalid(what));
     }
@@ -157,7 +157,7 @@ pub fn check_outside(dir: &Path) -> Result<()> {
 /// Returns the drive path of `other`, which must be in the same drive as `argument`.
 ///
 /// # Errors
-/// `Invalid` if it is in another drive; errors from [`DriveTarget::of`].
+/// `Invalid` if it is in another drive; errors from [`DriveTarget::resolve`].
 pub fn path_beside(argument: &Path, other: &Path) -> Result<Vec<u8>> {
     let here = DriveTarget::find(argument)?;
     let there = DriveTarget::find(other)?;
@@ -178,7 +178,7 @@ pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
     let Some(source) = target.source.clone() else {
         return Err(Error::invalid(format!("{} is not in a mount of a server's project", path.display())));
     };
-    match RemoteAddress::of(&source)? {
+    match RemoteAddress::read(&source)? {
         Some(_) => Ok((source, target)),
         None => Err(not_remote(&path.display().to_string())),
     }
@@ -203,7 +203,7 @@ pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
 /// `NotFound` if there is none; errors from reading the mount table.
 pub fn mounted() -> Result<Vec<(PathBuf, PathBuf)>> {
     let mut all = all_mounts()?;
-    all.retain(|(data, _)| RemoteAddress::of(data).is_ok_and(|address| address.is_some()));
+    all.retain(|(data, _)| RemoteAddress::read(data).is_ok_and(|address| address.is_some()));
     if all.is_empty() {
         return Err(Error::not_found("no server's project is mounted"));
     }
@@ -218,7 +218,7 @@ pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
     let mut all: Vec<_> = mount_table::list()?.into_iter().map(|mount| (mount.source, mount.dir)).collect();
     all.sort_unstable();
     all.dedup_by(|one, other| one.0 == other.0);
-    all.retain(|(data, _)| RemoteAddress::of(data).is_ok());
+    all.retain(|(data, _)| RemoteAddress::read(data).is_ok());
     Ok(all)
 }
 

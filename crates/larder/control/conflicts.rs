@@ -30,7 +30,7 @@ pub struct ConflictAnswer {
 }
 
 impl ConflictAnswer {
-    fn of(paths: &ConflictPaths, kept: Option<Keep>) -> Self {
+    fn from_paths(paths: &ConflictPaths, kept: Option<Keep>) -> Self {
         let (path, over) = match (&paths.conflict.old, paths.conflict.over) {
             // The folder was deleted at the server, so the file is in a recovery folder at the top.
             (Some(old), _) => (old.clone(), "folder"),
@@ -58,16 +58,17 @@ pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictAnswer>>
     // A mistyped path has no conflicts, either, which would look like good news.
     opened.drive.resolve(path)?;
     let all = mirror.conflicts_below(&opened.drive, path)?;
-    Ok(all.iter().map(|paths| ConflictAnswer::of(paths, None)).collect())
+    Ok(all.iter().map(|paths| ConflictAnswer::from_paths(paths, None)).collect())
 }
 
 /// Resolves the conflict that has `path` as one of its sides.
 ///
 /// # Errors
-/// `Invalid` for a drive that mirrors no server; errors of [`Mirror::settle`](larder_sync::Mirror::settle).
-pub fn settle(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<ConflictAnswer> {
-    let settled = session(opened)?.mirror().settle(&opened.drive, &actor::server(), path, keep)?;
-    Ok(ConflictAnswer::of(&settled, Some(keep)))
+/// `Invalid` for a drive that mirrors no server; errors of
+/// [`larder_sync::Mirror::resolve_conflict`].
+pub fn resolve(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<ConflictAnswer> {
+    let settled = session(opened)?.mirror().resolve_conflict(&opened.drive, &actor::server(), path, keep)?;
+    Ok(ConflictAnswer::from_paths(&settled, Some(keep)))
 }
 
 fn session(opened: &OpenDrive) -> Result<&RemoteSession> {

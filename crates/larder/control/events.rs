@@ -126,7 +126,7 @@ pub fn send_events(
     let subscriber = listener.clone();
     let enqueue = move |event: &larder_drive::CommitEvent<'_>| subscriber.enqueue(event.door, event.changes);
     let _subscription = opened.drive.subscribe(Box::new(enqueue), None);
-    let mut going = ReportedState::of(opened, top);
+    let mut going = ReportedState::read(opened, top);
     // The subscription is active, so no later change is missed.
     if !send(DriveEvent::Ready) {
         return Ok(());
@@ -135,7 +135,7 @@ pub fn send_events(
         let changes =
             changes.into_iter().filter_map(|(door, change)| changed(&opened.drive, top, door, &change));
         let left_out = (missed > 0).then_some(DriveEvent::Missed { changes: missed });
-        let all = changes.chain(left_out).chain(going.look(opened, top));
+        let all = changes.chain(left_out).chain(going.poll(opened, top));
         for event in all {
             if !send(event) {
                 return Ok(());
@@ -178,7 +178,7 @@ struct ReportedState {
 
 impl ReportedState {
     /// Returns the state at the start. Fetches that ended earlier are not news.
-    fn of(opened: &OpenDrive, top: &DrivePath) -> Self {
+    fn read(opened: &OpenDrive, top: &DrivePath) -> Self {
         let mut files = fetches::below(&opened.drive, top).unwrap_or_default();
         files.retain(|file| file.state.has_ended());
         let fetches = files.into_iter().map(|file| (file.node, file)).collect();
@@ -186,7 +186,7 @@ impl ReportedState {
     }
 
     /// Returns events for the changes since the last call.
-    fn look(&mut self, opened: &OpenDrive, top: &DrivePath) -> Vec<DriveEvent> {
+    fn poll(&mut self, opened: &OpenDrive, top: &DrivePath) -> Vec<DriveEvent> {
         let mut events = Vec::new();
         let Some(sync) = opened.sync() else { return events };
         if let Ok(files) = fetches::below(&opened.drive, top) {

@@ -84,7 +84,7 @@ pub struct FetchesLeft {
 }
 
 impl FetchesLeft {
-    fn of(files: &[FetchProgress]) -> Self {
+    fn from_files(files: &[FetchProgress]) -> Self {
         let mut all = Self::default();
         for file in files.iter().filter(|file| !file.state.has_ended()) {
             all.files += 1;
@@ -228,7 +228,7 @@ pub fn transfers(drive: &Drive, top: NodeId) -> Result<Option<Transfers>> {
     Ok(Some(Transfers {
         fetches: report.files.iter().take(LISTED_MAX).map(|file| progress(drive, file)).collect(),
         fetches_more: (more > 0).then_some(more),
-        fetches_left: FetchesLeft::of(&report.files),
+        fetches_left: FetchesLeft::from_files(&report.files),
         paused: report.paused,
         wrong_chunks: report.wrong_chunks,
     }))

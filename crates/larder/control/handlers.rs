@@ -120,7 +120,7 @@ impl Operator {
                 encoded(conflicts::list(opened, &DrivePath::parse(path)?))
             }
             ControlRequest::Conflicts { path, keep: Some(keep) } => {
-                encoded(conflicts::settle(opened, &DrivePath::parse(path)?, keep))
+                encoded(conflicts::resolve(opened, &DrivePath::parse(path)?, keep))
             }
             ControlRequest::Events { .. } => Err(needs_server("there are no events")),
             ControlRequest::Rules { device, change } => encoded(self.rules(device.as_deref(), change)),
@@ -180,7 +180,7 @@ impl Operator {
     }
 
     fn rules(&self, device: Option<&str>, change: Option<RulesChange>) -> Result<RulesAnswer> {
-        let editor = RulesEditor::of(&self.opened, device)?;
+        let editor = RulesEditor::open(&self.opened, device)?;
         change.map_or_else(|| editor.shown(), |change| editor.change(&change))
     }
 
@@ -196,7 +196,7 @@ impl Operator {
     fn change_pin(&self, path: Vec<u8>, change: fn(String) -> RulesChange) -> Result<RulesAnswer> {
         let path = DrivePath::parse(path)?;
         self.drive().resolve(&path)?;
-        let editor = RulesEditor::of(&self.opened, None)?;
+        let editor = RulesEditor::open(&self.opened, None)?;
         editor.change(&change(Rule::pin(&path)?.to_string()))
     }
 

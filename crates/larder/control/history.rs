@@ -125,7 +125,7 @@ pub fn answer_in(drive: &Drive, node: NodeId, request: &[u8], may_read: &dyn Fn(
             check_readable(drive, &mut request, is_there, may_read)?;
             execute(drive, request, may_read)
         });
-    serde_json::to_vec(&ControlReply::of(answer)).expect("strings and numbers serialize to JSON")
+    serde_json::to_vec(&ControlReply::from_outcome(answer)).expect("strings and numbers serialize to JSON")
 }
 
 /// Returns `request` if it concerns only `node`, which must have its path. If nothing has the path, returns
@@ -242,7 +242,7 @@ pub fn restore(
 ) -> Result<RestoreAnswer> {
     let restored = drive.restore(&actor::server(), path, which, to)?;
     Ok(RestoreAnswer {
-        node: NodeAnswer::of(&restored.node),
+        node: NodeAnswer::from_node(&restored.node),
         path: restored.path.to_string(),
         from: path.to_string(),
         members: restored.members,
@@ -287,12 +287,12 @@ fn gone(drive: &Drive, entry: &DeletedEntry) -> Result<GoneAnswer> {
     let name = entry.gone.name.to_string();
     let deleted = rfc3339(entry.gone.at);
     let by = drive.author_at(entry.gone.at)?;
-    Ok(GoneAnswer { node: NodeAnswer::of(&entry.node), name, deleted, by })
+    Ok(GoneAnswer { node: NodeAnswer::from_node(&entry.node), name, deleted, by })
 }
 
 fn version(entry: &VersionEntry) -> VersionAnswer {
     VersionAnswer {
-        node: NodeAnswer::of(&entry.node),
+        node: NodeAnswer::from_node(&entry.node),
         version: entry.number,
         until: entry.until.map(rfc3339),
         deleted: entry.deleted,
@@ -303,7 +303,7 @@ fn version(entry: &VersionEntry) -> VersionAnswer {
 
 impl NodeAnswer {
     /// Describes a node.
-    pub fn of(node: &Node) -> Self {
+    pub fn from_node(node: &Node) -> Self {
         Self {
             id: node.id.0,
             kind: kind(node.kind).to_owned(),

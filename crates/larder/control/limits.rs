@@ -44,7 +44,7 @@ pub struct LimitsAnswer {
 }
 
 impl LimitsAnswer {
-    fn of(limits: &RateLimits) -> Self {
+    fn from_limits(limits: &RateLimits) -> Self {
         let off = Timetable::always(None);
         let now = clock::week_minute();
         let shown = |limit: &Option<Timetable>| {
@@ -62,13 +62,16 @@ impl LimitsAnswer {
     /// Returns the limits of `who`, or all limits.
     fn in_table(table: &LimitTable, who: Option<&LimitedAccount>) -> Self {
         if let Some(who) = who {
-            return table.of.get(who).map_or_else(|| Self::of(&RateLimits::default()), Self::of);
+            return table
+                .of
+                .get(who)
+                .map_or_else(|| Self::from_limits(&RateLimits::default()), Self::from_limits);
         }
-        let mut all = Self::of(&table.whole);
+        let mut all = Self::from_limits(&table.whole);
         for (who, limits) in &table.of {
             match who {
-                LimitedAccount::User(name) => drop(all.users.insert(name.clone(), Self::of(limits))),
-                LimitedAccount::Device(id) => drop(all.devices.insert(id.clone(), Self::of(limits))),
+                LimitedAccount::User(name) => drop(all.users.insert(name.clone(), Self::from_limits(limits))),
+                LimitedAccount::Device(id) => drop(all.devices.insert(id.clone(), Self::from_limits(limits))),
                 LimitedAccount::File(_) | LimitedAccount::Fetch(_) => {}
             }
         }

@@ -251,7 +251,7 @@ pub enum ControlReply {
 
 impl ControlReply {
     /// Returns the last line for an outcome.
-    pub fn of(outcome: Result<Value>) -> ControlReply {
+    pub fn from_outcome(outcome: Result<Value>) -> ControlReply {
         match outcome {
             Ok(value) => ControlReply::Done(value),
             Err(error) => ControlReply::Failed {

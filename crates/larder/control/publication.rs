@@ -27,7 +27,7 @@ pub fn data_directory(server: &str, place: &str, dir: &Path) -> Option<PathBuf> 
     // `team/footage/` is the same place as `team/footage`.
     let place = place.trim_end_matches('/');
     let parts = [server.as_bytes(), place.as_bytes(), dir.as_os_str().as_bytes()];
-    let id = ChunkId::of(&parts.join(&0));
+    let id = ChunkId::from_body(&parts.join(&0));
     Some(paths::published_data()?.join(format!("{}-{}", file_name(server), hex::digits(&id.0[..8]))))
 }
 

@@ -64,7 +64,7 @@ pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyAnswer> {
     let (placements, sync) = remote.ok_or_else(|| not_remote(&path.to_string()))?;
     let device_rules = placements.current();
     let PathResidency { decision, files, total_bytes, here_bytes } =
-        PathResidency::of(&opened.drive, sync.known(), &device_rules, path)?;
+        PathResidency::read(&opened.drive, sync.known(), &device_rules, path)?;
     let is_pinned = decision.placement == Placement::Pinned;
     Ok(WhyAnswer {
         path: path.to_string(),

@@ -51,7 +51,7 @@ impl<'a> RulesEditor<'a> {
     ///
     /// # Errors
     /// `NotFound` if there is no such device; `Invalid` if none is given on a drive that mirrors no server.
-    pub fn of(opened: &'a OpenDrive, device: Option<&str>) -> Result<Self> {
+    pub fn open(opened: &'a OpenDrive, device: Option<&str>) -> Result<Self> {
         let sync = opened.sync();
         let here = match (sync, device) {
             (Some(_), _) => None,
@@ -70,7 +70,7 @@ impl<'a> RulesEditor<'a> {
 
     fn read(&self) -> Result<RulesRecord> {
         match (&self.device, self.sync) {
-            (Some(device), _) => rules::of(self.drive, &device.id),
+            (Some(device), _) => rules::read(self.drive, &device.id),
             (None, Some(sync)) => sync.origin().rules(self.id.as_deref()),
             (None, None) => Ok(RulesRecord::default()),
         }

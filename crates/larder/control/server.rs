@@ -146,20 +146,20 @@ async fn answer(stream: UnixStream, state: CommandState) -> std::io::Result<()> 
     let is_root = user == 0;
     if !(is_root || user == rustix::process::geteuid().as_raw() && passed.is_none()) {
         let error = Error::denied(format!("user {user} may not run this command"));
-        return write.write_all(&encoded(&ControlReply::of(Err(error)))).await;
+        return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await;
     }
     let request: ControlRequest = match serde_json::from_slice(&line) {
         Ok(request) => request,
         Err(e) => {
             let error =
                 Error::invalid("unknown command: the server runs another version of larder").with_source(e);
-            return write.write_all(&encoded(&ControlReply::of(Err(error)))).await;
+            return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await;
         }
     };
     let span = tracing::debug_span!("command", op = logged(&line).op, path = logged(&line).path(), user, pid);
     if let ControlRequest::Events { path } = request {
         let outcome = send_events(reader, &mut write, state, path).instrument(span).await;
-        let last = encoded(&ControlReply::of(outcome.map(|()| Value::Null)));
+        let last = encoded(&ControlReply::from_outcome(outcome.map(|()| Value::Null)));
         return tokio::time::timeout(LAST_WAIT, write.write_all(&last)).await?;
     }
     let operator = state.operator;
@@ -181,7 +181,7 @@ async fn answer(stream: UnixStream, state: CommandState) -> std::io::Result<()> 
     if let Err(error) = &outcome {
         span.in_scope(|| tracing::debug!(%error, "command failed"));
     }
-    write.write_all(&encoded(&ControlReply::of(outcome))).await
+    write.write_all(&encoded(&ControlReply::from_outcome(outcome))).await
 }
 
 /// The parts of a request that are logged. The rest may contain a password.

@@ -342,7 +342,7 @@ impl Operator {
             },
             locks: locks.collect(),
             transfers: fetches::transfers(drive, node.id)?,
-            node: NodeAnswer::of(&node),
+            node: NodeAnswer::from_node(&node),
         })))
     }
 

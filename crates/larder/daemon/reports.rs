@@ -96,7 +96,7 @@ impl MirroredProject<'_> {
     fn carry_out(&self, order: DeviceOrder) -> Result<()> {
         let file = order.file.map(NodeId);
         let path = || file.map_or_else(|| Ok(DrivePath::default()), |file| self.opened.drive.path_of(file));
-        let settle = |keep| conflicts::settle(self.opened, &path()?, keep).map(drop);
+        let settle = |keep| conflicts::resolve(self.opened, &path()?, keep).map(drop);
         let switch = |order| {
             self.fetch.order(order, file.map_or(FetchScope::All, FetchScope::Below))?;
             // The resumed transfers may include some to the server.

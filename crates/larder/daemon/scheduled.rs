@@ -113,7 +113,7 @@ fn execute(operator: &Operator, task: ServerTask, since: Timestamp) -> Result<Ru
         ServerTask::AuditReport | ServerTask::GarbageCollection => None,
     };
     let error = trouble.map(|error| format!("{error}: `larder admin scrub` says more"));
-    Ok(RunOutcome { error, ..RunOutcome::of(&answer) })
+    Ok(RunOutcome { error, ..RunOutcome::from_answer(&answer) })
 }
 
 async fn report(operator: &Arc<Operator>, id: &str, report: RunReport) -> Result<()> {

@@ -299,12 +299,12 @@ pub fn mount_again(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
 /// has that of the user, so root, too, has to share it explicitly.
 ///
 /// # Errors
-/// `Invalid` for an unknown option; errors of [`RemoteAddress::of`].
+/// `Invalid` for an unknown option; errors of [`RemoteAddress::read`].
 pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::FuseOptions> {
     let mut parsed = larder_fuse::FuseOptions {
         source: source.display().to_string(),
         standby: true,
-        default_permissions: RemoteAddress::of(source)?.is_none(),
+        default_permissions: RemoteAddress::read(source)?.is_none(),
         ..Default::default()
     };
     for option in options.iter().map(|option| option.trim()).filter(|option| !option.is_empty()) {

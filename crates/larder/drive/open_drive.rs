@@ -56,7 +56,7 @@ impl OpenDrive {
         let key = settings.encryption_key.as_deref().map(read_key).transpose()?;
         let boot_id = std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_string();
         let parts = log::LogParts { boot_id, random: crate::random::fill, key, trace: None };
-        let address = RemoteAddress::of(data)?;
+        let address = RemoteAddress::read(data)?;
         let limit = address.is_some().then(|| cache_limit_bytes(settings)).transpose()?;
         let tuned = limit.map_or_else(Default::default, evictor::log_settings);
         let store = LogStore::open(data, tuned, &parts).map_err(|error| match error.kind() {

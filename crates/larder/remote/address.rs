@@ -56,7 +56,7 @@ impl RemoteAddress {
     ///
     /// # Errors
     /// `NotADirectory` if `data` is a file; `Corrupt` if the file that names the project cannot be parsed.
-    pub fn of(data: &Path) -> Result<Option<Self>> {
+    pub fn read(data: &Path) -> Result<Option<Self>> {
         let path = data.join(FILE);
         match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
@@ -79,7 +79,7 @@ impl RemoteAddress {
     /// Errors from [`RemoteAddress::prepare`].
     pub fn prepare_in(folder: &Path, server: &str, id: &str) -> Result<PathBuf> {
         let is_mirror = |data: &PathBuf| {
-            let address = Self::of(data).ok().flatten();
+            let address = Self::read(data).ok().flatten();
             address.is_some_and(|address| address.server == server && address.lasting_project() == id)
         };
         // It has another name if the user mounted the project alone before.
@@ -103,7 +103,7 @@ impl RemoteAddress {
         let usual = || devices_folder(&self.server).map(|folder| folder.join(&self.project));
         let data = data.or_else(usual).ok_or_else(paths::no_home)?;
         let data = std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
-        let id = match Self::of(&data)? {
+        let id = match Self::read(&data)? {
             Some(there) if there.server == self.server && there.project == self.project => return Ok(data),
             // Check that the project exists before creating anything.
             None if !holds_drive(&data) => self.find_id(&server)?,
@@ -167,7 +167,7 @@ mod tests {
         let address = RemoteAddress { server: "http://host:1".into(), project: "photos".into(), id };
         address.save(&Disk::new(dir.path().into(), Some(trace.clone()))).expect("the address is saved");
         assert_eq!(address.lasting_project(), "p23456789abcdefg");
-        assert_eq!(RemoteAddress::of(dir.path()).expect("the address is read"), Some(address));
+        assert_eq!(RemoteAddress::read(dir.path()).expect("the address is read"), Some(address));
         let next = format!("{FILE}.new");
         let events = [
             IoEvent::Sync(next.clone()),
@@ -194,7 +194,7 @@ mod tests {
         assert!(parse("http://host:1/").is_err() && whole_server(Path::new("/srv/data")).is_none());
         assert_eq!(whole_server(Path::new("http://host:1/")).as_deref(), Some("http://host:1"));
         assert_eq!(whole_server(Path::new("http://unknown:1/home")), None);
-        let file = RemoteAddress::of(Path::new("/proc/self/status")).expect_err("a file").to_string();
+        let file = RemoteAddress::read(Path::new("/proc/self/status")).expect_err("a file").to_string();
         assert_eq!(file, "/proc/self/status is not a folder");
         for bad in [
             "http://host:1",

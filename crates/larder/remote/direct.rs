@@ -260,8 +260,8 @@ mod tests {
 
     #[test]
     fn only_signed_requests_get_chunks() {
-        let known = ChunkId::of(b"abc");
-        let ids = [known, ChunkId::of(b"gone")];
+        let known = ChunkId::from_body(b"abc");
+        let ids = [known, ChunkId::from_body(b"gone")];
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
         let listener = |key: &str| WireListener { address, fingerprint: String::new(), key: key.to_owned() };
         let chunks = Arc::new(SignedChunks {

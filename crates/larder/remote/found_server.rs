@@ -61,7 +61,7 @@ impl FoundServer {
                 Err(error) => error,
             };
             // A fingerprint that the user gave has decided.
-            if let Some(shown) = DistrustedCertificate::of(&error).filter(|_| ca.is_none()) {
+            if let Some(shown) = DistrustedCertificate::from_error(&error).filter(|_| ca.is_none()) {
                 if let Ok(RegisteredServer { ca: before, .. }) = RegisteredServer::load(&url) {
                     // As with ssh, a quick yes is not enough for another certificate than before.
                     ask(&url, before.as_deref())?;

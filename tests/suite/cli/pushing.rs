@@ -53,7 +53,7 @@ fn create(id: u64, text: &str, head: Head) -> OutboxStep {
 /// Returns a file with the content `bodies`, and all chunks that the server needs for it.
 fn content(bodies: &[Bytes]) -> (Head, Vec<Bytes>) {
     let mut manifest = Manifest::default();
-    bodies.iter().for_each(|body| manifest.push(ChunkId::of(body), body.len() as u64));
+    bodies.iter().for_each(|body| manifest.push(ChunkId::from_body(body), body.len() as u64));
     let mut all = bodies.to_vec();
     let put = |_, page: &[u8]| {
         all.push(Bytes::copy_from_slice(page));
@@ -78,7 +78,7 @@ fn a_devices_commits_survive_a_killed_server() {
     // More chunks than a head can list, so that the manifest also needs a page.
     let bodies: Vec<Bytes> = (0..100).map(|_| random.bytes(70_000).into()).collect();
     let (head, all) = content(&bodies);
-    let ids: Vec<ChunkId> = all.iter().map(|body| ChunkId::of(body)).collect();
+    let ids: Vec<ChunkId> = all.iter().map(|body| ChunkId::from_body(body)).collect();
     let entries = [entry(1, vec![create(first, "f", head)])];
 
     let pushed = ann.push(&entries).expect("the server answers");
@@ -127,7 +127,7 @@ fn a_refusal_names_the_entry_and_the_reason() {
     assert_eq!((pushed.done, why.kind()), (1, ErrorKind::Exists));
     let most: Vec<OutboxEntry> = (0..PUSHED_MAX as u64).map(|op| folder(op + 10, &format!("{op}"))).collect();
     assert_eq!(ann.push(&most).expect("the server answers").done, PUSHED_MAX);
-    let ids: Vec<ChunkId> = (0..ASKED_MAX as u64).map(|i| ChunkId::of(&i.to_le_bytes())).collect();
+    let ids: Vec<ChunkId> = (0..ASKED_MAX as u64).map(|i| ChunkId::from_body(&i.to_le_bytes())).collect();
     assert_eq!(ann.missing(&ids).expect("the index answers"), ids);
 
     let added = place.json(&["user", "add", "vic", "--role", "viewer"], 60);

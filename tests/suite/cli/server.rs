@@ -257,7 +257,7 @@ fn doctor_and_scrub_name_a_missing_segment() {
     let store = LogStore::open(&place.data(), settings, &parts).expect("the store opens");
     for seed in 0..4 {
         let body = Random::new(seed).bytes(1 << 20);
-        store.put(&store.lease(), &ChunkId::of(&body), &body).expect("the chunk is stored");
+        store.put(&store.lease(), &ChunkId::from_body(&body), &body).expect("the chunk is stored");
     }
     store.close().expect("the store is closed");
     drop(store);

@@ -110,7 +110,7 @@ fn members_read_a_published_folder_from_its_owner() {
     let page = String::from_utf8(sharing.read("/dav/home/shared/2026/")).expect("the text is UTF-8");
     let device = sharing.described()["held_by"][0]["name"].as_str().expect("there is a name").to_owned();
     assert!(page.contains(&format!("Online-only, held by {device}<")), "{page}");
-    assert_eq!(sharing.described()["hash"], ChunkId::of(film).to_string());
+    assert_eq!(sharing.described()["hash"], ChunkId::from_body(film).to_string());
     assert!(sharing.read(FILM) == *film);
 
     // An edit is visible to others, and so is a new file.

@@ -63,7 +63,7 @@ fn a_server_hashes_long_files_and_keeps_their_hashes() {
     let place = Place::new();
     let mut server = place.start();
     let film = Random::seeded().bytes(5 << 20);
-    let expected = json!(ChunkId::of(&film).to_string());
+    let expected = json!(ChunkId::from_body(&film).to_string());
     server.client().ok("PUT", "/dav/home/film", &[], &film);
     let hash_at = |server: &Server| {
         let file = server.client().ok("GET", "/api/projects/home/files/film?meta", &[], b"");

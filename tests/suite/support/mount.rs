@@ -131,7 +131,10 @@ impl TestMount {
 
     /// Waits until the kernel has processed all notifications about changes through other doors.
     pub fn settle(&self) {
-        assert!(self.mounted().settle(Duration::from_secs(60)), "the kernel does not take notifications");
+        assert!(
+            self.mounted().wait_notified(Duration::from_secs(60)),
+            "the kernel does not take notifications"
+        );
     }
 
     /// Waits until no program has the file open for writing.

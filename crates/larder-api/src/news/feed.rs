@@ -79,7 +79,7 @@ impl EventReader {
             seen_by: entered.seen_by,
         };
         Ok(Self {
-            service: Arc::new(api.0.of(&device_call, &HeaderMap::new())),
+            service: Arc::new(api.0.service_for(&device_call, &HeaderMap::new())),
             drive: rules::filtered(&entered.drive, caller)?,
             project: entered.id.clone(),
             context: format!("{}\n{}\nevents", caller.user, entered.number),

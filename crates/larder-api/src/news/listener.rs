@@ -206,7 +206,7 @@ impl Listener {
         let sent = self.sent.clone();
         let device = self.device_id().filter(|_| self.rules.is_some()).map(str::to_owned);
         let look = move || {
-            let version = device.map(|device| rules::of(&drive, &device)).transpose()?;
+            let version = device.map(|device| rules::read(&drive, &device)).transpose()?;
             ahead(&drive, sent.as_ref()).map(|ahead| (ahead, version.map(|rules| rules.version)))
         };
         let ((now, any), rules) = self.service.lane.call(look).await?;

@@ -59,7 +59,7 @@ pub(crate) struct News {
 impl News {
     /// Counts the commits of `drive`, and changes of the server's records, which `home` reports. `streams`
     /// are those of all projects.
-    pub(crate) fn of(drive: &Drive, home: &Drive, streams: Streams) -> Self {
+    pub(crate) fn new(drive: &Drive, home: &Drive, streams: Streams) -> Self {
         let commits = watch::Sender::new(0);
         let counter = commits.clone();
         let count_commit = move |_: &larder_drive::CommitEvent<'_>| counter.send_modify(|count| *count += 1);

@@ -60,7 +60,7 @@ pub(super) struct TransferNoticeData {
 }
 
 impl TransferNotice {
-    fn of(news: &TransferNews) -> Self {
+    fn from_news(news: &TransferNews) -> Self {
         let TransferStatus { transfer, speed_bytes_per_s } = &news.status;
         let file = &transfer.file;
         let left_bytes = file.total_bytes() - file.done_bytes();
@@ -149,7 +149,7 @@ impl TransferFeed {
     async fn next(&mut self) -> TransferNotice {
         loop {
             match self.news.recv().await {
-                Ok(news) if self.sees(&news) => return TransferNotice::of(&news),
+                Ok(news) if self.sees(&news) => return TransferNotice::from_news(&news),
                 // A client that is too slow misses the oldest.
                 Ok(_) | Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => std::future::pending::<()>().await,

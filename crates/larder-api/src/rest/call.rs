@@ -38,7 +38,7 @@ pub(super) struct EarlierSecrets {
 
 impl EarlierSecrets {
     /// Reads the cookie and the headers of a request.
-    pub(super) fn of(head: &request::Parts) -> Self {
+    pub(super) fn from_request(head: &request::Parts) -> Self {
         let session = head.extensions.get::<SessionCookie>().and_then(|cookie| cookie.0.clone());
         let device = head.headers.get(REPLACES).and_then(|token| token.to_str().ok()).map(str::to_owned);
         Self { session, device, is_brief: head.headers.contains_key(BRIEF) }
@@ -104,7 +104,7 @@ impl ApiCall {
     /// # Errors
     /// 400 if it is too long.
     pub(crate) fn query(&self) -> Result<Query<'_>, Failure> {
-        Query::of(&self.uri)
+        Query::from_uri(&self.uri)
     }
 
     /// Returns the body as a value. No body and `null` count as `{}`, because many clients send them if there

@@ -8,7 +8,7 @@ use std::fmt::Write;
 const HEAD: &str = include_str!("docs_page.html");
 
 /// Returns the page for a description in the format of [`openapi`](super::openapi).
-pub(super) fn of(document: &Value) -> String {
+pub(super) fn render(document: &Value) -> String {
     let mut page = HEAD.replace("ABOUT", &escaped(&document["info"]["description"]));
     let none = Map::new();
     let schemas = document["components"]["schemas"].as_object().unwrap_or(&none);

@@ -144,7 +144,7 @@ impl HttpCall<'_> {
             api: Some(api),
             caller,
             client,
-            earlier: EarlierSecrets::of(head),
+            earlier: EarlierSecrets::from_request(head),
             uri,
             params,
             body: Vec::new(),
@@ -253,6 +253,6 @@ fn document(_: &ApiCall) -> Outcome {
 
 /// Shows the same as a page.
 fn docs(_: &ApiCall) -> Outcome {
-    static TEXT: LazyLock<Bytes> = LazyLock::new(|| docs_page::of(&openapi::document(ENDPOINTS)).into());
+    static TEXT: LazyLock<Bytes> = LazyLock::new(|| docs_page::render(&openapi::document(ENDPOINTS)).into());
     Ok(Reply::page(TEXT.clone()))
 }

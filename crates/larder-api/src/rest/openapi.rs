@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn the_document_lists_each_endpoint() {
         let document = document(ENDPOINTS);
-        let page = docs_page::of(&document);
+        let page = docs_page::render(&document);
         for Endpoint { method, path, about, .. } in ENDPOINTS {
             let operation = &document["paths"][path][method.to_ascii_lowercase()];
             assert_eq!(operation["summary"], *about, "{method} {path}");

@@ -60,7 +60,7 @@ impl<'a> Section<'a> {
     ///
     /// # Errors
     /// 400 for a limit out of bounds, and for a cursor of another list.
-    pub(super) fn of(call: &'a ApiCall, filter: &str) -> Result<Self, Failure> {
+    pub(super) fn from_call(call: &'a ApiCall, filter: &str) -> Result<Self, Failure> {
         let query = call.query()?;
         let limit = query.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
         // Neither a name nor a path contains a line feed.

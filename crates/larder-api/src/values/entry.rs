@@ -34,7 +34,7 @@ pub(crate) enum FileType {
 }
 
 impl FileType {
-    pub(crate) fn of(kind: NodeKind) -> Self {
+    pub(crate) fn from_kind(kind: NodeKind) -> Self {
         match kind {
             NodeKind::File => FileType::File,
             NodeKind::Folder => FileType::Folder,
@@ -186,7 +186,7 @@ impl<'a> FileDescriber<'a> {
         let mime_type = node.is_file().then(|| media_type(&name).to_owned());
         let holders = self.team.holders().of_file(self.project, self.drive, node)?;
         let residency = match node.head().filter(|_| !holders.is_empty()) {
-            Some(head) => self.states.of(self.drive, head)?,
+            Some(head) => self.states.get(self.drive, head)?,
             None => LocalState::Available,
         };
         let hash = node.head().map(|head| self.drive.content_hash(head)).transpose()?.flatten();
@@ -194,7 +194,7 @@ impl<'a> FileDescriber<'a> {
             id: node.id.to_string(),
             path: path_text(path),
             name,
-            kind: FileType::of(node.kind),
+            kind: FileType::from_kind(node.kind),
             size: node.size_bytes(),
             items: self.items(node)?,
             total_size: None,
@@ -215,7 +215,7 @@ impl<'a> FileDescriber<'a> {
         if let Some(pins) = self.pins.get() {
             return Ok(pins.of_path(path, kind));
         }
-        let pins = DevicePins::of(self.team, self.drive, caller)?;
+        let pins = DevicePins::read(self.team, self.drive, caller)?;
         Ok(self.pins.get_or_init(|| pins).of_path(path, kind))
     }
 
@@ -245,6 +245,6 @@ mod tests {
     #[test]
     fn words_are_those_that_types_become() {
         let kinds = [NodeKind::File, NodeKind::Folder, NodeKind::Symlink, NodeKind::Fifo];
-        assert_eq!(json!(kinds.map(FileType::of)), json!(TYPES));
+        assert_eq!(json!(kinds.map(FileType::from_kind)), json!(TYPES));
     }
 }

@@ -39,7 +39,7 @@ impl DevicePins {
     ///
     /// # Errors
     /// Errors of the catalog.
-    pub(super) fn of(team: &Team, drive: &Drive, caller: &Caller) -> Result<Self> {
+    pub(super) fn read(team: &Team, drive: &Drive, caller: &Caller) -> Result<Self> {
         let mut pins = Self::default();
         if caller.must_open_all_projects().is_err() {
             return Ok(pins);

@@ -131,12 +131,12 @@ impl Photos {
         let node = if line.contains("chunks") { self.file } else { NodeId::ROOT };
         let line = line.replace("PROJECT", project).replace("devices/ID", &format!("devices/{device}"));
         let line = line.replace("nodes/ID", &format!("nodes/{node}")).replace("CURSOR", &self.cursor);
-        line.replace("HASH", &ChunkId::of(CONTENT).to_string())
+        line.replace("HASH", &ChunkId::from_body(CONTENT).to_string())
     }
 
     /// Returns the type and the bytes of a body.
     fn body(&self, sent: Sent) -> (&'static str, Vec<u8>) {
-        let id = ChunkId::of(CONTENT);
+        let id = ChunkId::from_body(CONTENT);
         match sent {
             Sent::Nothing => ("", Vec::new()),
             Sent::Json(text) => ("application/json", text.into()),

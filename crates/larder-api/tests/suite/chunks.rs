@@ -22,7 +22,7 @@ fn chunks_are_sent_in_the_requested_order() {
     assert_eq!(answer.header("content-length"), Some(answer.body.len().to_string().as_str()));
     let bodies: Vec<Vec<u8>> =
         frames(&answer.body).into_iter().map(|body| body.expect("the chunk is available")).collect();
-    assert_eq!(bodies.iter().map(|body| ChunkId::of(body)).collect::<Vec<_>>(), ids);
+    assert_eq!(bodies.iter().map(|body| ChunkId::from_body(body)).collect::<Vec<_>>(), ids);
     let whole: Vec<u8> = bodies.iter().rev().skip(1).flatten().copied().collect();
     assert!(whole == body);
 }
@@ -36,7 +36,7 @@ fn a_chunk_of_another_file_is_not_available() {
     let folder = world.folder(NodeId::ROOT, "folder");
     let a = world.ids(&mine)[0];
     let b = world.ids(&other)[0];
-    let never = ChunkId::of(b"never");
+    let never = ChunkId::from_body(b"never");
     let answer = world.chunks(&ann, mine.id, &[b, a, never, ChunkId::HOLE]);
     assert_eq!(frames(&answer.body), [None, Some(b"mine".to_vec()), None, None]);
     assert_eq!(answer.header("content-length"), Some("20"));
@@ -95,7 +95,7 @@ fn pages_of_a_long_manifest_can_be_read_as_chunks() {
     let lease = world.drive.chunks().lease();
     for _ in 0..200 {
         let body = random(100);
-        let id = ChunkId::of(&body);
+        let id = ChunkId::from_body(&body);
         world.drive.chunks().put(&lease, &id, &body).expect("the content is stored");
         manifest.push(id, 100);
     }
@@ -115,11 +115,11 @@ fn pages_of_a_long_manifest_can_be_read_as_chunks() {
     // The second request uses the list that the first one cached.
     for _ in 0..2 {
         let wanted: Vec<ChunkId> = manifest.extents()[100..].iter().map(|extent| extent.id).collect();
-        let wanted = [&[page][..], &wanted, &[short, ChunkId::of(b"never")]].concat();
+        let wanted = [&[page][..], &wanted, &[short, ChunkId::from_body(b"never")]].concat();
         let got = frames(&world.chunks(&ann, file.id, &wanted).body);
         assert_eq!(got.len(), wanted.len());
         for (id, body) in wanted.iter().zip(&got).take(102) {
-            assert_eq!(body.as_ref().map(|body| ChunkId::of(body)), Some(*id));
+            assert_eq!(body.as_ref().map(|body| ChunkId::from_body(body)), Some(*id));
         }
         assert_eq!(got.last(), Some(&None));
     }
@@ -135,7 +135,7 @@ fn a_damaged_page_hides_only_its_own_chunks() {
     // A page lists 1,024 of them.
     for number in 0..1100_u32 {
         let body = number.to_le_bytes();
-        let id = ChunkId::of(&body);
+        let id = ChunkId::from_body(&body);
         put(id, &body).expect("the content is stored");
         manifest.push(id, 4);
     }
@@ -208,7 +208,7 @@ fn chunks_are_searched_in_the_newest_versions_only() {
     let file = world.put(NodeId::ROOT, "f", &body(last));
     // 256 versions are searched.
     let wanted = [last, last - 256, last - 257];
-    let answer = world.chunks(&ann, file.id, &wanted.map(|number| ChunkId::of(&body(number))));
+    let answer = world.chunks(&ann, file.id, &wanted.map(|number| ChunkId::from_body(&body(number))));
     assert_eq!(frames(&answer.body), [Some(body(last)), Some(body(last - 256)), None]);
 }
 
@@ -281,5 +281,5 @@ fn a_slow_device_causes_little_readahead() {
     let mut body = answer.into_body();
     let first = world.next(&mut body).expect("the server sends a length");
     assert_eq!(first.len(), 4);
-    assert_eq!(ChunkId::of(&world.next(&mut body).expect("the server sends a chunk")), ids[0]);
+    assert_eq!(ChunkId::from_body(&world.next(&mut body).expect("the server sends a chunk")), ids[0]);
 }

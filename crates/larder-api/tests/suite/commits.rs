@@ -65,7 +65,7 @@ fn folder(id: u64, at: Location) -> OutboxStep {
 /// Returns a content of one chunk that the server does not have.
 fn head_of(body: &[u8]) -> Head {
     let mut manifest = Manifest::default();
-    manifest.push(ChunkId::of(body), body.len() as u64);
+    manifest.push(ChunkId::from_body(body), body.len() as u64);
     manifest.to_head(|_, _| unreachable!("no pages")).expect("the head is built")
 }
 
@@ -106,7 +106,7 @@ fn refused(world: &World, device: &str, steps: Vec<OutboxStep>) -> String {
 /// Stores a chunk and returns a content that consists of it.
 fn stored(world: &World, body: &[u8]) -> Head {
     let lease = world.drive.chunks().lease();
-    world.drive.chunks().put(&lease, &ChunkId::of(body), body).expect("the content is stored");
+    world.drive.chunks().put(&lease, &ChunkId::from_body(body), body).expect("the content is stored");
     head_of(body)
 }
 
@@ -210,7 +210,7 @@ fn missing_chunks_are_listed_and_can_be_uploaded() {
     let head = head_of(b"never seen");
     let entries = [entry(1, vec![file(FIRST, spot(NodeId::ROOT, "f"), head)])];
     let said = push(&world, &ed, &entries);
-    let id = ChunkId::of(b"never seen").to_string();
+    let id = ChunkId::from_body(b"never seen").to_string();
     assert_eq!((&said["done"], &said["refused"]["kind"]), (&json!(0), &json!("conflict")));
     assert_eq!(said["refused"]["lacks"], json!([id]));
     assert!(world.drive.lookup(NodeId::ROOT, &name("f")).is_err());
@@ -222,7 +222,7 @@ fn missing_chunks_are_listed_and_can_be_uploaded() {
 fn long(count: u32) -> (Head, Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let bodies: Vec<Vec<u8>> = (0..count).map(|i| format!("{i:010}").into_bytes()).collect();
     let mut manifest = Manifest::default();
-    bodies.iter().for_each(|body| manifest.push(ChunkId::of(body), 10));
+    bodies.iter().for_each(|body| manifest.push(ChunkId::from_body(body), 10));
     let mut pages = Vec::new();
     let head = manifest.to_head(|_, page| {
         pages.push(page.to_vec());
@@ -238,7 +238,12 @@ fn every_level_of_pages_must_be_uploaded() {
     assert_eq!((head.depth, pages.len()), (2, 70));
     let lease = world.drive.chunks().lease();
     let put = |body: &[u8]| {
-        world.drive.chunks().put(&lease, &ChunkId::of(body), body).map(drop).expect("the content is stored")
+        world
+            .drive
+            .chunks()
+            .put(&lease, &ChunkId::from_body(body), body)
+            .map(drop)
+            .expect("the content is stored")
     };
     let entries = [entry(1, vec![file(FIRST, spot(NodeId::ROOT, "f"), head)])];
     let lacks = || {
@@ -262,14 +267,14 @@ fn contents_with_contradictory_sizes_are_refused() {
     let (good, pages, bodies) = long(100);
     let lease = world.drive.chunks().lease();
     for body in pages.iter().chain(&bodies) {
-        world.drive.chunks().put(&lease, &ChunkId::of(body), body).expect("the content is stored");
+        world.drive.chunks().put(&lease, &ChunkId::from_body(body), body).expect("the content is stored");
     }
     let mut short = good.clone();
     short.allocated_bytes -= 1;
     let mut long = good.clone();
     (long.size_bytes, long.allocated_bytes, long.extents[0].len_bytes) = (1001, 1001, 1001);
     let mut no_page = good.clone();
-    no_page.extents[0].id = ChunkId::of(&bodies[0]);
+    no_page.extents[0].id = ChunkId::from_body(&bodies[0]);
     let mut hole = good.clone();
     (hole.extents[0].id, hole.allocated_bytes) = (ChunkId::HOLE, 0);
     for head in [short, long, no_page, hole] {

@@ -37,7 +37,7 @@ struct Owner {
 
 fn head_of(body: &[u8]) -> Head {
     let len_bytes = body.len() as u64;
-    let extents = vec![Extent { id: ChunkId::of(body), len_bytes }];
+    let extents = vec![Extent { id: ChunkId::from_body(body), len_bytes }];
     Head { size_bytes: len_bytes, allocated_bytes: len_bytes, depth: 0, extents }
 }
 
@@ -119,7 +119,7 @@ impl Owner {
 
     fn read(&self, world: &World) -> Answer {
         let reader = world.device("vic");
-        world.chunks(&reader, self.file.id, &[ChunkId::of(&self.body)])
+        world.chunks(&reader, self.file.id, &[ChunkId::from_body(&self.body)])
     }
 }
 
@@ -210,7 +210,7 @@ fn a_published_file_has_the_hash_that_its_device_reports() {
     let extents = parts.iter().flat_map(|body| head_of(body).extents).collect();
     let length = parts.concat().len() as u64;
     let head = Head { size_bytes: length, allocated_bytes: length, depth: 0, extents };
-    let hash = ChunkId::of(&parts.concat());
+    let hash = ChunkId::from_body(&parts.concat());
     let node = world.drive.catalog().new_id().expect("an id is reserved");
     let film = HeldFile { node, head: head.clone(), hash: Some(hash) };
     assert_eq!(report(&world, &device, film, KeepHeld::Never).status, 204);
@@ -334,7 +334,7 @@ fn readers_in_the_network_of_a_holder_learn_where_it_is() {
     // The server asks this connection, because it is newer.
     let asked = owner.serve(&world, |body, _| body.to_vec());
 
-    let ids = [ChunkId::of(&owner.body)];
+    let ids = [ChunkId::from_body(&owner.body)];
     let reader = registered(&world).1;
     let request = |from: &str, query: &str| {
         let request = Request::post(format!("{}{query}", chunks_path(owner.file.id)));
@@ -393,7 +393,7 @@ fn what_users_send_stays_at_the_server() {
     };
     assert_eq!(keep(&owner.file), KeepHeld::Cache);
     let lease = world.drive.chunks().lease();
-    let id = ChunkId::of(&owner.body);
+    let id = ChunkId::from_body(&owner.body);
     world.drive.chunks().put(&lease, &id, &owner.body).expect("the chunk is stored");
     let copy = world.drive.catalog().new_id().expect("an id is reserved");
     assert_eq!(keep(&create(&world, "copy", copy, head_of(&owner.body))), KeepHeld::Always);

@@ -35,7 +35,7 @@ fn uploaded_chunks_are_no_longer_missing() {
     let ed = world.device("ed");
     // More than one batch, with chunks from one byte to the greatest length.
     let bodies: Vec<Vec<u8>> = [1, 1 << 20, 70_000, 300_000, 1 << 20, 1, 1 << 20].map(random).to_vec();
-    let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::of(body)).collect();
+    let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::from_body(body)).collect();
     let known = &ids[2];
     let others = &ids[3..];
     assert_eq!(sent(&world, &ed, &framed([&bodies[2][..]])).body, joined(&[*known]));
@@ -52,7 +52,7 @@ fn uploaded_chunks_are_no_longer_missing() {
 fn the_largest_requests_of_the_protocol_are_accepted() {
     let world = World::new();
     let ann = world.device("ann");
-    let ids: Vec<ChunkId> = (0..ASKED_MAX as u32 + 1).map(|i| ChunkId::of(&i.to_le_bytes())).collect();
+    let ids: Vec<ChunkId> = (0..ASKED_MAX as u32 + 1).map(|i| ChunkId::from_body(&i.to_le_bytes())).collect();
     assert_eq!(missing(&world, &ann, &ids[1..]), joined(&ids[1..]));
     world.post(&ann, "/chunks/missing", BYTES, &joined(&ids)).is_problem(413, "invalid");
     let bodies: Vec<Vec<u8>> = (0..8).map(|_| random(1 << 20)).collect();
@@ -80,9 +80,9 @@ fn complete_chunks_of_a_broken_body_are_stored() {
         let answer = sent(&world, &ann, &[framed([&body[..]]), broken].concat());
         answer.is_problem(status, "invalid");
         assert!(answer.text().contains("body: "), "{}", answer.text());
-        assert_eq!(missing(&world, &ann, &[ChunkId::of(&body)]), b"");
+        assert_eq!(missing(&world, &ann, &[ChunkId::from_body(&body)]), b"");
     }
-    assert_eq!(missing(&world, &ann, &[ChunkId::of(b"half")]), joined(&[ChunkId::of(b"half")]));
+    assert_eq!(missing(&world, &ann, &[ChunkId::from_body(b"half")]), joined(&[ChunkId::from_body(b"half")]));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_full_disk_is_reported() {
     world.faults.fail(StoreCall::Put, 1, u64::MAX, larder_core::ErrorKind::NoSpace);
     sent(&world, &ann, &framed(bodies.iter().map(Vec::as_slice))).is_problem(507, "no-space");
     world.faults.heal();
-    let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::of(body)).collect();
+    let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::from_body(body)).collect();
     assert_eq!(missing(&world, &ann, &ids), joined(&ids[1..]));
 }
 
@@ -103,7 +103,7 @@ fn a_quota_refuses_chunks_that_no_file_can_have() {
     let ann = world.device("ann");
     world.drive.quota().store(1000, Ordering::Relaxed);
     let body = random(1001);
-    let ids = [ChunkId::of(&body)];
+    let ids = [ChunkId::from_body(&body)];
     sent(&world, &ann, &framed([&body[..]])).is_problem(507, "quota-exceeded");
     assert_eq!(missing(&world, &ann, &ids), joined(&ids));
     // It may replace another one.

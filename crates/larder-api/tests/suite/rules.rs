@@ -88,7 +88,7 @@ fn rules_are_removed_with_their_device() {
     let ann = world.device("ann");
     write(&world, &ann, "current", 0, "pin a");
     let id = newest(&world);
-    assert_eq!(rules::of(&world.drive, &id).expect("the rules are readable").version, 1);
+    assert_eq!(rules::read(&world.drive, &id).expect("the rules are readable").version, 1);
     world.team.tokens().remove(&Caller::operator(""), &id).expect("the device is removed");
     assert!(
         world.drive.catalog().records_page(RawTable::Rules, None, 1).expect("the index answers").is_empty()

@@ -95,7 +95,7 @@ pub fn read(options: &Options, server: &Server, table: &mut Table, round: usize)
     let device = Device::start(options, &format!("device-held-{round}"), server.port)?;
     let mib = options.size_bytes as f64 / MIB as f64;
     for (contender, path) in [("from the server", Path::new(&stored)), ("larder", held.as_path())] {
-        options.settle()?;
+        options.prepare_machine()?;
         device.mounted.allow(READ_LIMIT);
         let seconds = read_through(&device.mounted.folder.join(path), options.size_bytes)?;
         table.record("held_read", contender, mib / seconds);
@@ -108,7 +108,7 @@ pub fn read(options: &Options, server: &Server, table: &mut Table, round: usize)
     device.mounted.allow(READ_LIMIT);
     let file = device.mounted.folder.join(held);
     fs::metadata(&file)?;
-    options.settle()?;
+    options.prepare_machine()?;
     let start = Instant::now();
     File::open(&file)?.read_exact_at(&mut [0], 0)?;
     table.record("held_first_byte", "larder", start.elapsed().as_secs_f64() / RTT.as_secs_f64());
@@ -141,7 +141,7 @@ pub fn start(options: &Options, server: &Server, table: &mut Table, round: usize
     let sent = began.elapsed().as_secs_f64();
     table.note(format!("publish: {files} new files compared in {compared:.0} s, and sent after {sent:.0} s"));
     drop(process);
-    options.settle()?;
+    options.prepare_machine()?;
     let again = Instant::now();
     let process = owner.publish(options)?;
     table.record("publish_start", "larder", owner.compared(options, again)?);

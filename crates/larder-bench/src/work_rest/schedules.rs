@@ -43,7 +43,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let devices = devices.into_inner().unwrap_or_else(|e| e.into_inner());
     for round in 0..options.rounds {
         eprintln!("rest: schedules, round {} of {}", round + 1, options.rounds);
-        options.settle()?;
+        options.prepare_machine()?;
         let took_ms = devices.iter().cycle().take(RUNS).map(|device| claim(&server, device));
         table.record("schedules_due", "larder", p99(&took_ms.collect::<io::Result<Vec<f64>>>()?));
     }

@@ -84,11 +84,11 @@ fn changed(options: &Options, server: &Server, client: &Client, table: &mut Tabl
     make_files(&client.folder, files, SMALL_BYTES)?;
     let large = client.folder.join("large");
     fs::write(&large, fresh_bytes(options.size_bytes))?;
-    options.settle()?;
+    options.prepare_machine()?;
     table.record("sync_first", client.name, client.run(options, true)?.seconds);
     if client.name == "larder" {
         change_both_sides(server, client, files)?;
-        options.settle()?;
+        options.prepare_machine()?;
         table.record("sync_edits", client.name, client.run(options, false)?.seconds);
     }
     let file = File::options().read(true).write(true).open(large)?;
@@ -97,7 +97,7 @@ fn changed(options: &Options, server: &Server, client: &Client, table: &mut Tabl
     file.read_exact_at(&mut byte, middle)?;
     file.write_all_at(&[!byte[0]], middle)?;
     drop(file);
-    options.settle()?;
+    options.prepare_machine()?;
     let done = client.run(options, false)?;
     table.record("sync_byte", client.name, done.seconds);
     if client.name == "larder" {
@@ -130,7 +130,7 @@ fn unchanged(options: &Options, _: &Server, client: &Client, table: &mut Table) 
     make_files(&client.folder, options.count(KNOWN_FILES), KNOWN_BYTES)?;
     client.send(options)?;
     client.run(options, true)?;
-    options.settle()?;
+    options.prepare_machine()?;
     let done = client.run(options, false)?;
     table.record("sync_again", client.name, done.seconds);
     if client.name == "larder" {

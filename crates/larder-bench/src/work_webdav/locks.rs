@@ -34,7 +34,7 @@ pub(super) fn run(options: &Options, server: &Server, round: usize, table: &mut 
     if let Err(error) = save(&mut http, &path(0)) {
         table.note(format!("{name} has no row for locks: {error}"));
     } else {
-        options.settle()?;
+        options.prepare_machine()?;
         let saves = options.count(SAVES);
         let next = AtomicUsize::new(0);
         let saved = AtomicUsize::new(0);

@@ -98,7 +98,7 @@ impl Layout {
     /// Takes over the checksums that are known already.
     pub(super) fn add_sums(&mut self, sums: &Sums) {
         for entry in &mut self.entries {
-            let sum = sums.of(entry.content);
+            let sum = sums.get(entry.content);
             entry.crc = (sum.bytes == entry.size_bytes()).then_some(sum.crc);
         }
     }

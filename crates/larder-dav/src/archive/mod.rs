@@ -44,7 +44,7 @@ pub(crate) fn is_asked(call: &DavCall) -> bool {
 
 /// Answers a request with [`RequestedArchive`].
 pub(crate) async fn requested(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let folder = match call.look(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+    let folder = match call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
         Resolved::Known(found) if found.node.is_folder() => found.node,
         _ => return Err(Error::not_found("there is no such folder").into()),
     };

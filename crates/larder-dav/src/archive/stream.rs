@@ -94,7 +94,7 @@ impl ArchiveBytes {
             let content = entry.start + entry.header().len() as u64;
             let end = content + entry.size_bytes();
             let skipped = range.start.min(end).saturating_sub(content);
-            range.end > end && sums.of(entry.content).bytes < skipped
+            range.end > end && sums.get(entry.content).bytes < skipped
         });
         // The directory has the checksums of all files.
         let former = if range.end > layout.directory.start { 0..first } else { first..first };
@@ -177,7 +177,7 @@ impl ArchiveBytes {
     fn open(&self, index: usize) -> Result<OpenFile> {
         let entry = &self.layout.entries[index];
         let reader = self.drive.reader(&entry.node)?;
-        let PartialCrc { bytes, crc } = self.sums.of(entry.content);
+        let PartialCrc { bytes, crc } = self.sums.get(entry.content);
         let hasher = Hasher::new_with_initial_len(crc, bytes);
         Ok(OpenFile { index, reader, at: bytes, hasher, hashed_bytes: bytes })
     }
@@ -185,7 +185,7 @@ impl ArchiveBytes {
     fn keep_sum(&mut self, file: &OpenFile) {
         let sum = PartialCrc { bytes: file.hashed_bytes, crc: file.hasher.clone().finalize() };
         let entry = &mut self.layout.entries[file.index];
-        self.sums.keep(entry.content, sum);
+        self.sums.insert(entry.content, sum);
         if sum.bytes == entry.size_bytes() {
             entry.crc = Some(sum.crc);
         }

@@ -25,12 +25,12 @@ pub struct Sums(Mutex<HashMap<ContentId, PartialCrc>>);
 
 impl Sums {
     /// Returns the known checksum of a content, which covers its first bytes, or none.
-    pub(super) fn of(&self, content: ContentId) -> PartialCrc {
+    pub(super) fn get(&self, content: ContentId) -> PartialCrc {
         self.0.lock().get(&content).copied().unwrap_or_default()
     }
 
     /// Remembers a sum, unless that of more bytes is known.
-    pub(super) fn keep(&self, content: ContentId, sum: PartialCrc) {
+    pub(super) fn insert(&self, content: ContentId, sum: PartialCrc) {
         let mut known = self.0.lock();
         if known.len() >= KEPT_MAX && !known.contains_key(&content) {
             known.clear();
@@ -51,15 +51,15 @@ mod tests {
         let sums = Sums::default();
         let sum = |bytes| PartialCrc { bytes, crc: bytes as u32 };
         for bytes in [5, 9, 3] {
-            sums.keep(1, sum(bytes));
+            sums.insert(1, sum(bytes));
         }
-        assert_eq!((sums.of(1), sums.of(2)), (sum(9), PartialCrc::default()));
+        assert_eq!((sums.get(1), sums.get(2)), (sum(9), PartialCrc::default()));
     }
 
     #[test]
     fn memory_for_sums_is_bounded() {
         let sums = Sums::default();
-        (0..3 * KEPT_MAX as u128).for_each(|content| sums.keep(content, PartialCrc { bytes: 1, crc: 0 }));
+        (0..3 * KEPT_MAX as u128).for_each(|content| sums.insert(content, PartialCrc { bytes: 1, crc: 0 }));
         assert!(sums.0.lock().len() <= KEPT_MAX);
     }
 }

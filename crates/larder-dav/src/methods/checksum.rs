@@ -44,7 +44,7 @@ const ADLER_RUN: usize = 5552;
 
 impl ChecksumVerifier {
     /// Parses `SHA1:hex`, the first known algorithm of several; `None` if all are unknown.
-    pub(crate) fn of(header: &str) -> Option<Self> {
+    pub(crate) fn parse(header: &str) -> Option<Self> {
         header.split_whitespace().find_map(|one| {
             let (name, want) = one.split_once(':')?;
             let sums = match name.to_ascii_uppercase().as_str() {
@@ -143,7 +143,7 @@ mod tests {
     use larder_testkit::fuzz_text;
 
     fn holds(header: &str) -> bool {
-        let mut sum = ChecksumVerifier::of(header).expect("the kind is known");
+        let mut sum = ChecksumVerifier::parse(header).expect("the kind is known");
         sum.update(b"Wiki");
         sum.update(b"pedia");
         sum.verify().is_ok()
@@ -156,13 +156,13 @@ mod tests {
         assert!(holds("MD5:9c677286866aad38f8e9b660f5411814"));
         assert!(holds("CRC7:1 SHA256:d38b38a2dd476e045c299e8ee5d6466834456d97bd592a71746b423a6a05f386"));
         assert!(!holds("SHA1:00"));
-        assert!(ChecksumVerifier::of("CRC7:1").is_none());
+        assert!(ChecksumVerifier::parse("CRC7:1").is_none());
     }
 
     #[test]
     fn no_checksum_panics() {
         fuzz_text(&["SHA1:00ff MD5:00", "CRC7:1 ADLER32:11E60398"], |header| {
-            ChecksumVerifier::of(header).map(ChecksumVerifier::verify)
+            ChecksumVerifier::parse(header).map(ChecksumVerifier::verify)
         });
     }
 }

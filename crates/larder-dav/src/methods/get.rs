@@ -54,7 +54,7 @@ pub(crate) async fn get(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> 
         }
         Ok(resolved)
     };
-    match call.look(look).await? {
+    match call.read(look).await? {
         Resolved::Known(FoundNode { node, .. }) if node.is_file() => {
             file(call, &node, call.place.name(&call.service.settings.projects)).await
         }

@@ -112,7 +112,7 @@ pub(crate) fn place_of(
 ) -> Result<String> {
     let held = drive.held_content(file)?;
     let Some(head) = file.head().filter(|_| held.is_some()) else { return Ok(String::new()) };
-    let place = match states.of(drive, head)? {
+    let place = match states.get(drive, head)? {
         LocalState::OnlineOnly => "Online-only",
         LocalState::Partial => "Partly at the server",
         _ if audience != Audience::Members => "",

@@ -67,7 +67,7 @@ impl Discovery {
     ///
     /// # Errors
     /// Returns errors of the catalog.
-    pub(crate) fn of(&mut self, node: &Node) -> Result<Vec<Arc<VisibleLock>>> {
+    pub(crate) fn locks_on(&mut self, node: &Node) -> Result<Vec<Arc<VisibleLock>>> {
         let drive = &self.service.drive;
         let own = drive.locks().on(node.id, &self.user, SHOWN_MAX);
         let mut locks: Vec<Arc<VisibleLock>> = own.into_iter().map(VisibleLock::new).collect();
@@ -86,7 +86,7 @@ impl Discovery {
         Ok(locks)
     }
 
-    /// Writes a lock that [`Discovery::of`] returned for the resource at `href`.
+    /// Writes a lock that [`Discovery::locks_on`] returned for the resource at `href`.
     pub(crate) fn write(&self, shown: &VisibleLock, href: &[u8], out: &mut XmlWriter) {
         let left_ns = shown.lock.expires.0.saturating_sub(self.service.drive.now().0).max(0);
         let above = self.folder.as_ref().and_then(|folder| folder.above(shown.lock.root));

@@ -21,7 +21,7 @@ pub(crate) async fn mkcol(call: Arc<DavCall>, body: Incoming) -> Result<Response
     if !whole(body, call.service.settings.limits.xml_bytes).await?.is_empty() {
         return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "MKCOL takes no body"));
     }
-    let mtime = RequestedTime::of(&call)?;
+    let mtime = RequestedTime::from_call(&call)?;
     let lane = call.lane.clone();
     // If another writer interferes, the URL is resolved and the preconditions are checked again.
     let attempt = move || create(&call, mtime);

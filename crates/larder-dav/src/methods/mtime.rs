@@ -21,7 +21,7 @@ impl RequestedTime {
     ///
     /// # Errors
     /// 400 if it is not a number.
-    pub(crate) fn of(call: &DavCall) -> Result<Option<Self>, Failure> {
+    pub(crate) fn from_call(call: &DavCall) -> Result<Option<Self>, Failure> {
         let Some(text) = call.text(NAME)? else { return Ok(None) };
         let secs = unix_time(text);
         let secs =

@@ -60,7 +60,7 @@ pub(crate) async fn allowed(call: &Arc<DavCall>) -> Result<HeaderValue, Failure>
 
 /// Returns the methods that a file, a folder or a free name allows all clients of this user.
 async fn methods(call: &Arc<DavCall>) -> Result<&'static str, Failure> {
-    let resolved = call.look(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await?;
+    let resolved = call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await?;
     let may_write = call.role() != Role::Viewer;
     // PUT does not accept a URL that ends with a slash.
     let has_slash = matches!(call.place, ParsedUrl::In { slash: true, .. });

@@ -36,10 +36,10 @@ pub(crate) async fn propfind(call: Arc<DavCall>, body: Incoming) -> Result<Respo
         }
         Ok(resolved)
     };
-    let resolved = call.look(look).await?;
+    let resolved = call.read(look).await?;
     let node = match resolved {
         Resolved::Top => {
-            let first = call.look(move |call| listed(call, depth)).await?;
+            let first = call.read(move |call| listed(call, depth)).await?;
             return answer(&call, asked, first, None).await;
         }
         Resolved::Known(FoundNode { node, .. }) if path::is_shown(node.kind) => node,
@@ -184,7 +184,7 @@ pub(crate) fn add(asked: &mut RequestedProps, prop: &Element) -> Result<(), Fail
     let known: Vec<LiveProp> = asked.live().collect();
     for Element { name, .. } in prop.children() {
         let tag = asked.names.add(name)?;
-        match LiveProp::of(name) {
+        match LiveProp::find(name) {
             Some(live) if known.contains(&live) => {}
             Some(live) => asked.items.push(PropItem::Live(live)),
             None => asked.items.push(PropItem::Dead(name.clone(), tag)),

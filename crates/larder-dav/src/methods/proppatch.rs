@@ -99,7 +99,7 @@ fn setting(property: &Element, own_name: Option<&Name>) -> Step {
         Some(secs) => Step::Attrs(set(Timestamp::new(secs, 0))),
         None => UNREADABLE,
     };
-    match LiveProp::of(name) {
+    match LiveProp::find(name) {
         Some(LiveProp::DisplayName) => {
             let value = display_name::attribute(own_name, text);
             if value.len() > XATTR_MAX_BYTES { TOO_LARGE } else { Step::Dead(Some(value)) }
@@ -138,7 +138,7 @@ fn setting(property: &Element, own_name: Option<&Name>) -> Step {
 }
 
 fn removing(name: &PropName) -> Step {
-    match LiveProp::of(name) {
+    match LiveProp::find(name) {
         None | Some(LiveProp::WinAttributes | LiveProp::DisplayName) => Step::Dead(None),
         Some(LiveProp::WinCreation | LiveProp::WinModified | LiveProp::WinAccess) => Step::Nothing,
         Some(LiveProp::Favourite) => Step::Favourite(false),

@@ -43,7 +43,7 @@ macro_rules! live {
             pub(crate) const ALL: &[LiveProp] = &[$(LiveProp::$variant,)*];
 
             /// Returns the live property called `name`, if there is one.
-            pub(crate) fn of(name: &PropName) -> Option<LiveProp> {
+            pub(crate) fn find(name: &PropName) -> Option<LiveProp> {
                 match (name.ns(), name.local()) {
                     $(($ns, $local) => Some(LiveProp::$variant),)*
                     _ => None,
@@ -196,7 +196,7 @@ impl<'a> Values<'a> {
     /// Returns the property `live` of `node`, or `None` if the node does not have it. `name` is the last name
     /// in the node's URL. [`crate::methods::lock_xml`] writes the content of `lockdiscovery`, and
     /// [`ContentPlaces`] that of `residency` and `held-by`.
-    pub(crate) fn of(&self, live: LiveProp, node: &'a Node, name: Option<&'a Name>) -> Option<Value<'a>> {
+    pub(crate) fn get(&self, live: LiveProp, node: &'a Node, name: Option<&'a Name>) -> Option<Value<'a>> {
         let drive = &*self.service.drive;
         let stored = match live {
             LiveProp::Checksums => Some(checksum::kept(drive, node)?),
@@ -300,7 +300,7 @@ impl ContentPlaces {
         let held = drive.held_content(file)?;
         if live == LiveProp::Residency {
             let state = match file.head().filter(|_| held.is_some()) {
-                Some(head) => self.states.of(drive, head)?,
+                Some(head) => self.states.get(drive, head)?,
                 None => LocalState::Available,
             };
             out.element(live.tag(), state.word());
@@ -389,7 +389,7 @@ mod tests {
                 "L" => LARDER,
                 _ => APACHE,
             };
-            assert_eq!(PropName::new(ns, local).and_then(|name| LiveProp::of(&name)), Some(*live));
+            assert_eq!(PropName::new(ns, local).and_then(|name| LiveProp::find(&name)), Some(*live));
         }
     }
 }

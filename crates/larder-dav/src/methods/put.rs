@@ -74,7 +74,7 @@ pub(crate) async fn patch(call: Arc<DavCall>, body: Incoming) -> Result<Response
 
 /// Answers a request for new checksums. The stored ones always belong to the content.
 async fn confirm_checksums(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let resolved = call.look(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await?;
+    let resolved = call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await?;
     let Resolved::Known(_) = resolved else { return Err(Error::not_found(call.head.uri.path()).into()) };
     Ok(Body::empty_response(StatusCode::NO_CONTENT))
 }
@@ -83,8 +83,8 @@ async fn confirm_checksums(call: &Arc<DavCall>) -> Result<Response<Body>, Failur
 /// client has left: otherwise, a file whose checksum takes longer than clients wait would never appear.
 pub(crate) async fn publish(call: Arc<DavCall>, content: JoinedContent) -> Result<Response<Body>, Failure> {
     call.may_write()?;
-    let mut plan = call.look(|call| plan(call, None, None)).await?;
-    let sum = call.text("oc-checksum")?.and_then(ChecksumVerifier::of);
+    let mut plan = call.read(|call| plan(call, None, None)).await?;
+    let sum = call.text("oc-checksum")?.and_then(ChecksumVerifier::parse);
     let lane = call.lane.clone();
     let work = move || {
         let drive = &call.service.drive;
@@ -141,14 +141,14 @@ async fn store(
     part: Option<UpdateRange>,
 ) -> Result<Response<Body>, Failure> {
     let declared = body.size_hint().exact();
-    let plan = call.look(move |call| plan(call, declared, part)).await?;
+    let plan = call.read(move |call| plan(call, declared, part)).await?;
     let drive = call.service.drive.clone();
     let growth_bytes = plan.growth_bytes();
     if growth_bytes > 0 && drive.has_quota() {
         let drive = drive.clone();
         call.lane.call::<_, Error>(move || drive.check_room(growth_bytes)).await?;
     }
-    let sum = call.text("oc-checksum")?.and_then(ChecksumVerifier::of);
+    let sum = call.text("oc-checksum")?.and_then(ChecksumVerifier::parse);
     let replaced_bytes = plan.old.as_ref().map_or(0, Node::size_bytes);
     let mut state = UploadState { sum, replaced_bytes, ..UploadState::new(&call) };
     let lane = call.lane.clone();
@@ -261,7 +261,7 @@ fn plan(call: &DavCall, declared: Option<u64>, part: Option<UpdateRange>) -> Res
     if start.saturating_add(len.unwrap_or(0)) > FILE_MAX_BYTES {
         return Err(too_long());
     }
-    let mtime = RequestedTime::of(call)?;
+    let mtime = RequestedTime::from_call(call)?;
     Ok(Plan { parent, name, expect, old, start, part, mtime, len })
 }
 

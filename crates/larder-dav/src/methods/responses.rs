@@ -263,12 +263,12 @@ impl Responses {
             PropItem::Dead(name, _) => self.dead(asked, entry, name),
             PropItem::AllDead => {
                 let mut names = dead::names(&self.service.drive, entry.node.id)?;
-                names.retain(|name| LiveProp::of(name).is_none());
+                names.retain(|name| LiveProp::find(name).is_none());
                 entry.pending = PendingProperties::Dead(names.into_iter());
                 Ok(true)
             }
             PropItem::Live(LiveProp::LockDiscovery) if !asked.is_names => {
-                let locks = self.locks.of(&entry.node)?;
+                let locks = self.locks.locks_on(&entry.node)?;
                 self.found(entry);
                 self.out.open(LiveProp::LockDiscovery.tag());
                 entry.pending = PendingProperties::Locks(locks.into_iter());
@@ -315,7 +315,7 @@ impl Responses {
                 }
                 let usage = self.usage.filter(|_| entry.has_quota);
                 let values = Values { service: &self.service, usage, may_write: entry.may_write };
-                let Some(value) = values.of(*live, &entry.node, entry.name.as_ref()) else {
+                let Some(value) = values.get(*live, &entry.node, entry.name.as_ref()) else {
                     return Ok(false);
                 };
                 begin_found(&mut self.out, &mut entry.has_found);

@@ -32,7 +32,7 @@ pub enum NamedPlace<'a> {
 
 impl<'a> NamedProjects<'a> {
     /// Reads the URL of a request below `prefix`, and its Destination.
-    pub(crate) fn of<B>(request: &'a Request<B>, prefix: &str) -> Self {
+    pub(crate) fn from_request<B>(request: &'a Request<B>, prefix: &str) -> Self {
         let method = request.method().as_str();
         let is_change = !matches!(method, "GET" | "HEAD" | "OPTIONS" | "PROPFIND" | "REPORT" | "SEARCH");
         let place = match place(request.uri(), prefix) {
@@ -105,7 +105,8 @@ mod tests {
         let named = |method: &str, path: &str, to: &str| {
             let request = Request::builder().method(method).uri(path).header("Destination", to);
             let request = request.body(()).expect("the request is valid");
-            let NamedProjects { place, target, is_change, .. } = NamedProjects::of(&request, "/dav");
+            let NamedProjects { place, target, is_change, .. } =
+                NamedProjects::from_request(&request, "/dav");
             let place = match place {
                 NamedPlace::Project(name) => name.into_owned(),
                 place => format!("{place:?}"),

@@ -148,7 +148,7 @@ impl ShareService {
         texts: &PageTexts,
         is_archive: bool,
     ) -> Result<Response<Body>, Failure> {
-        let found = match call.look(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+        let found = match call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
             Resolved::Known(found) if found.node.is_file() => return content(call, found).await,
             Resolved::Known(found) if found.node.is_folder() => found,
             _ => return Err(missing(call)),

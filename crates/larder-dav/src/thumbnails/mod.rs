@@ -28,7 +28,7 @@ pub(crate) fn asked(call: &DavCall) -> Result<Option<Edge>, Failure> {
         return Ok(sides.into_iter().flatten().max().map(Edge::covering));
     }
     let Some(text) = parameter(call, "thumb") else { return Ok(None) };
-    let edge = text.parse().ok().and_then(Edge::of);
+    let edge = text.parse().ok().and_then(Edge::from_pixels);
     edge.map(Some).ok_or_else(|| Failure::bad_request("thumb: expected 64, 256 or 1024"))
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn answer(
     let file = node.clone();
     let make = move || match thumbnails {
         Some(thumbnails) if is_for(&drive, &file, edge)? => {
-            thumbnails.of(&FileContent { digest: digest(&file), reader: drive.reader(&file)? }, edge)
+            thumbnails.get(&FileContent { digest: digest(&file), reader: drive.reader(&file)? }, edge)
         }
         _ => Ok(None),
     };
@@ -76,7 +76,7 @@ pub(crate) async fn answer(
 /// must not make devices send all files of a folder. One for a whole page means that someone looks at it.
 fn is_for(drive: &Arc<Drive>, file: &Node, edge: Edge) -> Result<bool> {
     let Some(head) = file.head().filter(|_| edge < Edge::Page && drive.has_held()) else { return Ok(true) };
-    Ok(HeldStates::default().of(drive, head)? == LocalState::Available)
+    Ok(HeldStates::default().get(drive, head)? == LocalState::Available)
 }
 
 fn digest(file: &Node) -> [u8; 16] {

@@ -208,7 +208,7 @@ fn huge_files_are_read_and_changed_in_bounded_memory() {
     let chunks = server.drive.chunks();
     let lease = chunks.lease();
     let put = |body: &[u8]| {
-        let id = ChunkId::of(body);
+        let id = ChunkId::from_body(body);
         chunks.put(&lease, &id, body).expect("the content is stored");
         id
     };

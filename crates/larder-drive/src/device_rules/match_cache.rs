@@ -75,7 +75,7 @@ impl MatchCache {
             stop::check()?;
             mark = CachedMatch { depth: mark.depth + 1, within: Arc::new(mark.within.enter(&name)) };
             if below.is_empty() || mark.depth.is_multiple_of(LANDMARK) {
-                self.keep(id, mark.clone());
+                self.insert(id, mark.clone());
             }
         }
         Ok(mark.within)
@@ -106,7 +106,7 @@ impl MatchCache {
         Ok(existing(catalog.node(folder))?.and_then(|node| Some((node.parent, node.name?))))
     }
 
-    fn keep(&mut self, folder: NodeId, mark: CachedMatch) {
+    fn insert(&mut self, folder: NodeId, mark: CachedMatch) {
         if self.kept.len() >= KEPT_MAX {
             self.kept.retain(|_, mark| mark.depth.is_multiple_of(LANDMARK));
             if self.kept.len() > KEPT_MAX / 2 {

@@ -132,7 +132,7 @@ impl Placements {
     /// # Errors
     /// Errors from the index.
     pub fn decide(&self, catalog: &dyn Catalog, node: &Node) -> Result<Decision> {
-        let path = NodePath::of(catalog, node)?.path();
+        let path = NodePath::find(catalog, node)?.path();
         Ok(self.current().decide(&path, node.kind))
     }
 

@@ -37,7 +37,7 @@ impl NodePath {
     ///
     /// # Errors
     /// Errors from the index.
-    pub fn of(catalog: &dyn Catalog, node: &Node) -> Result<Self> {
+    pub fn find(catalog: &dyn Catalog, node: &Node) -> Result<Self> {
         if node.id == NodeId::ROOT {
             return Ok(Self(Vec::new()));
         }

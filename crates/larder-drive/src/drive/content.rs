@@ -62,7 +62,7 @@ impl Drive {
             Err(error) => Err(error),
             Ok(body) => {
                 if usage.keeps {
-                    self.caches.keep(id, &body);
+                    self.caches.insert(id, &body);
                 }
                 Ok(Some(body))
             }
@@ -81,7 +81,7 @@ impl Drive {
         // Loads are not shared here: a reader should not have to wait for another reader's fetch to fail
         // before its own begins.
         let cached = self.cached(id).map(Ok);
-        cached.unwrap_or_else(|| self.body(of, id).inspect(|body| self.caches.keep(id, body)))
+        cached.unwrap_or_else(|| self.body(of, id).inspect(|body| self.caches.insert(id, body)))
     }
 
     /// Returns a chunk that was just fetched, for a caller that uses all of it, or puts it into the cache.
@@ -124,7 +124,7 @@ impl Drive {
     /// Does the same as [`Drive::chunk`], but returns `None` instead of waiting.
     pub fn try_chunk(&self, id: &ChunkId) -> Option<Bytes> {
         let cached = self.cached(id);
-        cached.or_else(|| self.try_body(id).inspect(|body| self.caches.keep(id, body)))
+        cached.or_else(|| self.try_body(id).inspect(|body| self.caches.insert(id, body)))
     }
 
     /// Returns the content of a short file, one chunk, unless that would mean waiting. Needs no

@@ -108,7 +108,7 @@ impl RulesUpdate<'_> {
         drop(self);
         if has_changed {
             drive.subscribers.notify_records();
-            drive.subscribers.settle();
+            drive.subscribers.flush();
         }
         Ok(())
     }

@@ -166,7 +166,7 @@ impl Drive {
     fn of_project(parts: DriveParts, settings: DriveSettings, shared: SharedDriveState) -> Result<Self> {
         let SharedDriveState { caches, copy_locks, known_time, file_counter, sorted, hashes, name_memory } =
             shared;
-        Locks::load(&parts, known_time.look(settings.history_ns).0)?;
+        Locks::load(&parts, known_time.compare(settings.history_ns).0)?;
         let names = SearchableNames::new(parts.catalog.clone(), name_memory);
         let recent = RecentFiles::new(parts.catalog.clone());
         let is_own = parts.catalog.outbox().is_none();
@@ -241,14 +241,14 @@ impl Drive {
         // The kernel may be waiting for this very request of its mount, so a mount must not wait for its
         // kernel.
         if actor.door != Door::Mount && !committed.changes.is_empty() {
-            self.subscribers.settle();
+            self.subscribers.flush();
         }
         Ok(committed)
     }
 
     /// Does the same as [`Drive::commit`], at most once for each `op_id` (the idempotency key). A repeated
     /// call changes nothing and succeeds, even if a lock would refuse the change by then. The commit survives
-    /// a crash of this process; [`Drive::settle`] makes any number of them durable.
+    /// a crash of this process; [`Drive::wait_durable`] makes any number of them durable.
     ///
     /// # Errors
     /// Same as [`Drive::commit`].
@@ -270,9 +270,9 @@ impl Drive {
     ///
     /// # Errors
     /// Returns errors of [`larder_store::ChunkStore::sync`].
-    pub fn settle(&self) -> Result<()> {
+    pub fn wait_durable(&self) -> Result<()> {
         self.chunks().sync()?;
-        self.subscribers.settle();
+        self.subscribers.flush();
         Ok(())
     }
 

@@ -51,7 +51,7 @@ impl Drive {
                  clock is right, run `larder admin gc --accept-clock`"
             );
         }
-        self.known_time.keep()?;
+        self.known_time.store()?;
         // Plus an hour, because commits by a clock that is behind are recorded at most once an hour.
         let until =
             Timestamp(self.known_time.known().behind.0.saturating_add(age_ns).saturating_add(HOUR_NS));
@@ -117,7 +117,7 @@ impl Drive {
     }
 
     fn look_at_clock(&self) -> (Timestamp, Option<Duration>) {
-        self.known_time.look(self.history_ns())
+        self.known_time.compare(self.history_ns())
     }
 
     fn commit_own(&self, at: Timestamp, ops: Vec<Op>) -> Result<usize> {

@@ -46,10 +46,10 @@ impl SharedTime {
         self.known.known()
     }
 
-    /// Compares the clock with known time, as [`KnownTime::look`] does. Accepting a wrong clock costs a
+    /// Compares the clock with known time, as [`KnownTime::compare`] does. Accepting a wrong clock costs a
     /// project that keeps its history for `history_ns` at most half of it.
-    pub(super) fn look(&self, history_ns: i64) -> (Timestamp, Option<Duration>) {
-        let (time, ahead) = self.known.look(self.clock.now(), uptime_ns(&self.clock), self.leap_max_ns);
+    pub(super) fn compare(&self, history_ns: i64) -> (Timestamp, Option<Duration>) {
+        let (time, ahead) = self.known.compare(self.clock.now(), uptime_ns(&self.clock), self.leap_max_ns);
         // The accepted leap may be too long for a project with a shorter history than the first one.
         let leapt_ns = self.known().leap_used_ns.min(self.leap_max_ns);
         let leapt_ns = leapt_ns.saturating_sub(self.confirmed_ns.load(Ordering::Relaxed));
@@ -64,7 +64,7 @@ impl SharedTime {
     pub(super) fn accept_clock(&self) -> Result<()> {
         self.known.believe(self.clock.now(), uptime_ns(&self.clock));
         self.confirmed_ns.store(self.known().leap_used_ns, Ordering::Relaxed);
-        self.keep()
+        self.store()
     }
 
     /// Stores known time, unless the stored one is of this boot and less than an hour older.
@@ -75,13 +75,13 @@ impl SharedTime {
         // The next start in this boot must see that the clock was compared before.
         let kept = KnownTimeState::load(&*self.catalog, &self.clock)?.filter(|kept| kept.is_compared);
         let is_recent = kept.is_some_and(|kept| self.known().at.0.saturating_sub(kept.at.0) < HOUR_NS);
-        if is_recent { Ok(()) } else { self.keep() }
+        if is_recent { Ok(()) } else { self.store() }
     }
 
     /// Stores known time if the time of a commit shows that the clock is far behind it, at most once an hour.
     pub(super) fn note_commit(&self, at: Timestamp) {
         if self.known.committed(at, uptime_ns(&self.clock))
-            && let Err(error) = self.keep()
+            && let Err(error) = self.store()
         {
             // This process still knows it, and the next purge stores it.
             tracing::warn!(%error, "recording that the clock is behind failed");
@@ -92,7 +92,7 @@ impl SharedTime {
     ///
     /// # Errors
     /// Returns errors of the catalog.
-    pub(super) fn keep(&self) -> Result<()> {
+    pub(super) fn store(&self) -> Result<()> {
         let known = self.known();
         let uptime = self.clock.boot().map(|boot| known.encode_uptime(&boot));
         let mut ops = Vec::new();

@@ -134,7 +134,7 @@ impl FileUpload {
             }
             let located = reader.extent(at)?;
             let located = located.ok_or_else(|| Error::invalid("range ends after the end of the file"))?;
-            let extent = Fragment::of(located.start, located.extent);
+            let extent = Fragment::from_extent(located.start, located.extent);
             let fragment = extent.part(at, extent.end().min(range.end));
             self.rechunker.add(fragment)?;
             self.written_bytes = self.written_bytes.saturating_add(fragment.len);
@@ -158,7 +158,7 @@ impl FileUpload {
             let found = trail.locate(at, |page| drive.chunks().get(page).map(Some))?;
             let located = found.map(ManifestEntry::located);
             let located = located.ok_or_else(|| Error::corrupt("content is shorter than its head says"))?;
-            let fragment = Fragment::of(located.start, located.extent);
+            let fragment = Fragment::from_extent(located.start, located.extent);
             match fragment.chunk() {
                 // A content ended here, so the chunk is short. Many short chunks would make the file slow.
                 Some(id) if fragment.len < MIN_BYTES as u64 => {

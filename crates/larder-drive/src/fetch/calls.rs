@@ -81,7 +81,7 @@ impl FetchState {
     fn verified(&self, call: &Call, at: usize, body: Option<Bytes>) -> Option<Bytes> {
         let (request, id) = call.parts[at];
         let (failure, error) = match body {
-            Some(body) if ChunkId::of(&body) == id => return Some(body),
+            Some(body) if ChunkId::from_body(&body) == id => return Some(body),
             Some(_) => {
                 let error = Error::corrupt(format!("the server sent wrong content for chunk {id}"));
                 tracing::warn!(node = %call.of, %error, "received wrong content; retrying");

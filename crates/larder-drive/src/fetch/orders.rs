@@ -86,7 +86,7 @@ impl Fetch {
         shared.feed_cv.notify_one();
         drop(scheduler);
         let met = ops.len();
-        shared.keep(ops).map(|()| met)
+        shared.store_records(ops).map(|()| met)
     }
 
     /// Returns the user's limit for the fetch of a file, in bytes per second. Reads by programs are not
@@ -128,7 +128,7 @@ impl FetchState {
         self.pump(&mut scheduler, None);
         let met = scheduler.requested.unfinished();
         drop(scheduler);
-        self.keep(vec![records::of_switches(switches)]).map(|()| met)
+        self.store_records(vec![records::of_switches(switches)]).map(|()| met)
     }
 
     /// Applies an order to one file. Returns the record to store if that changed anything.
@@ -295,7 +295,9 @@ impl FetchState {
                 ));
             }
         }
-        self.keep(added.iter().map(|(id, transfer)| records::of_file(*id, Some(transfer))).collect())?;
+        self.store_records(
+            added.iter().map(|(id, transfer)| records::of_file(*id, Some(transfer))).collect(),
+        )?;
         let mut scheduler = self.scheduler.lock();
         for (id, transfer) in added {
             // A new request for a paused file resumes it.

@@ -77,7 +77,7 @@ impl Fetch {
             gone.filter_map(|id| shared.apply_order(&mut scheduler, FetchOrder::Cancel, id)).collect();
         shared.pump(&mut scheduler, None);
         drop(scheduler);
-        shared.keep(ops)
+        shared.store_records(ops)
     }
 
     /// Returns the chunks of a file that are on this device, with their lengths in bytes.

@@ -46,7 +46,7 @@ impl FetchState {
             ended.retain(|id| requested.files.get(id).is_none_or(|file| file.phase.has_ended()));
             ended
         };
-        if let Err(error) = self.keep(ended.iter().map(|id| records::of_file(*id, None)).collect()) {
+        if let Err(error) = self.store_records(ended.iter().map(|id| records::of_file(*id, None)).collect()) {
             tracing::warn!(%error, "deleting the records of finished fetches failed");
         }
     }

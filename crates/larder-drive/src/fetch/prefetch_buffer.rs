@@ -96,7 +96,7 @@ mod tests {
 
     fn chunk(number: usize, len: usize) -> (ChunkId, Bytes) {
         let body = vec![number as u8; len];
-        (ChunkId::of(&number.to_le_bytes()), body.into())
+        (ChunkId::from_body(&number.to_le_bytes()), body.into())
     }
 
     #[test]

@@ -100,7 +100,7 @@ pub(super) fn load(catalog: &dyn Catalog) -> Result<FetchRecords> {
 }
 
 impl FetchState {
-    pub(super) fn keep(&self, ops: Vec<Op>) -> Result<()> {
+    pub(super) fn store_records(&self, ops: Vec<Op>) -> Result<()> {
         if ops.is_empty() {
             return Ok(());
         }

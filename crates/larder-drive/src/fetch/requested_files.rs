@@ -346,7 +346,7 @@ mod tests {
 
     #[test]
     fn what_the_planner_refused_is_surveyed_again() {
-        let lacking = Extent { id: ChunkId::of(b"a"), len_bytes: 1 };
+        let lacking = Extent { id: ChunkId::from_body(b"a"), len_bytes: 1 };
         let head = Head { size_bytes: 1, allocated_bytes: 1, depth: 0, extents: vec![lacking] };
         let found = survey(&MemoryChunks::default(), &head, None).expect("the data is readable");
         let mut requested = files(1, |_| 5);

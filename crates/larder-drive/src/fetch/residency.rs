@@ -282,7 +282,7 @@ mod tests {
         let lease = store.lease();
         for number in 0..chunks {
             let body = number.to_le_bytes();
-            let id = ChunkId::of(&body);
+            let id = ChunkId::from_body(&body);
             manifest.push(id, 4);
             if here(number) {
                 store.put(&lease, &id, &body).expect("chunk was stored");
@@ -341,12 +341,12 @@ mod tests {
         let store = MemoryChunks::default();
         let lease = store.lease();
         let put = |body: &[u8]| {
-            let id = ChunkId::of(body);
+            let id = ChunkId::from_body(body);
             store.put(&lease, &id, body).expect("the chunk is stored");
             id
         };
         let here = Extent { id: put(b"a"), len_bytes: 1 };
-        let gone = Extent { id: ChunkId::of(b"b"), len_bytes: 1 };
+        let gone = Extent { id: ChunkId::from_body(b"b"), len_bytes: 1 };
         let extents: Vec<Extent> = [here, gone].into_iter().cycle().take(PAGE_EXTENTS).collect();
         let mut page = Extent { id: put(&manifest::encode(&extents)), len_bytes: TIMES };
         for _ in 0..2 {

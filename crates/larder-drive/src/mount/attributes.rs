@@ -51,7 +51,7 @@ impl Mount {
     /// `NotFound`.
     pub fn node(&self, id: NodeId) -> Result<Node> {
         let closed = self.table.find(id).is_none().then(|| self.drive.catalog().node(id));
-        match self.table.look(id) {
+        match self.table.live_node(id) {
             Ok(Some(node)) => Ok(node),
             // This was read before the table was consulted, so no handle can have older content open.
             Ok(None) => closed.unwrap_or_else(|| self.drive.catalog().node(id)),

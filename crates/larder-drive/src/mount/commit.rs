@@ -230,7 +230,7 @@ impl WorkingFile {
 
     fn snapshot(&self) -> Result<Snapshot> {
         let mut data = self.ready()?;
-        self.settle(&mut data)?;
+        self.flush_stream(&mut data)?;
         let layer = Arc::new(std::mem::take(&mut data.live));
         data.frozen = Some(layer.clone());
         data.min_size = data.size;

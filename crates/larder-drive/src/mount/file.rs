@@ -201,7 +201,7 @@ impl WorkingFile {
     ///
     /// # Errors
     /// Returns errors of storing chunks, if the retry fails as well.
-    pub fn settle(&self, data: &mut OpenFileGuard<'_>) -> Result<()> {
+    pub fn flush_stream(&self, data: &mut OpenFileGuard<'_>) -> Result<()> {
         loop {
             self.wait_for_cut(data);
             match data.stream.as_mut().and_then(AppendStream::retry) {
@@ -283,7 +283,7 @@ impl WorkingFile {
             if stream.is_cutting()
                 && (at < stream.filling_start() || (stream.is_full() && end > stream.end()))
             {
-                self.settle(data)?;
+                self.flush_stream(data)?;
             } else if stream.is_full() && end > stream.end() {
                 self.cut_full_block(data)?;
             } else if data.write_to_stream(at, bytes)? {
@@ -294,7 +294,7 @@ impl WorkingFile {
                 }
                 return Ok(());
             } else {
-                self.settle(data)?;
+                self.flush_stream(data)?;
                 data.end_stream()?;
                 has_memory = false;
             }

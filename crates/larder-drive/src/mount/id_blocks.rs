@@ -49,7 +49,7 @@ impl KnownBlocks {
 
 impl IdBlocks {
     /// Reads the blocks that `drive` has stored.
-    pub fn of(drive: &Arc<Drive>) -> Self {
+    pub fn read(drive: &Arc<Drive>) -> Self {
         let mut known = KnownBlocks::default();
         let stored = drive.catalog().record(RawTable::Settings, INODE_BLOCKS).unwrap_or_else(|error| {
             tracing::error!(%error, "blocks of inodes not read");
@@ -132,12 +132,12 @@ mod tests {
             .into_iter()
             .flat_map(|range| [1, 2, 70_000, 1 << 33].map(|n| NodeId((range << RANGE_BITS) + n)))
             .collect();
-        let blocks = IdBlocks::of(&drive);
+        let blocks = IdBlocks::read(&drive);
         let numbers: Vec<u64> = ids.iter().map(|id| blocks.number(*id)).collect();
         assert_eq!(numbers[..3], [1, 2, 70_000], "the server's own nodes keep their ids");
         assert!(numbers.iter().all(|number| *number < 1 << 32), "{numbers:x?}");
         // After a restart, handles that an NFS client has kept lead to the same files.
-        let blocks = IdBlocks::of(&drive);
+        let blocks = IdBlocks::read(&drive);
         let found: Vec<NodeId> = numbers.iter().map(|number| blocks.id(*number)).collect();
         assert_eq!(found, ids);
         let again: Vec<u64> = ids.iter().rev().map(|id| blocks.number(*id)).collect();

@@ -76,8 +76,8 @@ struct ReplacedContent {
 
 impl Inodes {
     /// Creates the numbers for a mount of `drive`.
-    pub(super) fn of(drive: &Arc<Drive>) -> Self {
-        Self { own: IdBlocks::of(drive), ..Self::default() }
+    pub(super) fn new(drive: &Arc<Drive>) -> Self {
+        Self { own: IdBlocks::read(drive), ..Self::default() }
     }
 
     /// Returns the number of a node's current content.

@@ -127,7 +127,7 @@ impl Live {
     }
 
     /// Stores `node`, which is about to lose a name, with its extended attributes if it is the last one.
-    pub fn keep(&mut self, node: Node, xattrs: UnlinkedXattrs) {
+    pub fn store_unlinked(&mut self, node: Node, xattrs: UnlinkedXattrs) {
         (self.node, self.xattrs) = (node, xattrs);
     }
 

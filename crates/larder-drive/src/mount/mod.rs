@@ -222,7 +222,7 @@ impl Drive {
     /// Creates a live view. Dropping it loses uncommitted changes: call [`Mount::sync_all`] first.
     pub fn mount(self: &Arc<Self>) -> Mount {
         let (worker, queue) = Queue::start(WorkingFile::cut_on_worker);
-        let table = Arc::new(OpenFileTable::of(self));
+        let table = Arc::new(OpenFileTable::new(self));
         let marked = table.clone();
         let mark = move |event: &CommitEvent<'_>| {
             for change in event.changes {

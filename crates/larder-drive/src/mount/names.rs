@@ -28,7 +28,7 @@ impl Mount {
     fn try_lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         let closes = self.table.closes();
         let node = self.drive.catalog().lookup(parent, name)?;
-        let live = match self.table.look(node.id) {
+        let live = match self.table.live_node(node.id) {
             Ok(None) if self.table.was_closed(node.id, closes) => self.node(node.id).map(Some),
             live => live,
         };
@@ -193,7 +193,7 @@ impl Mount {
             let is_last = node.nlink <= 1;
             let xattrs = is_last.then(|| UnlinkedXattrs::read(self.drive.catalog(), node.id)).transpose()?;
             // The catalog deletes a draft together with its name.
-            file.live.lock().keep(node.clone(), xattrs.unwrap_or_default());
+            file.live.lock().store_unlinked(node.clone(), xattrs.unwrap_or_default());
             file.unlinked_here.store(is_last, Ordering::Release);
         }
         let done = self.drive.commit(actor, expect, ops, Durability::Process);

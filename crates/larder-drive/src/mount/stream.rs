@@ -86,7 +86,7 @@ pub(super) fn cut(bytes: &[u8], mut put: impl FnMut(&ChunkId, &[u8]) -> Result<(
     let mut rest = bytes;
     while rest.len() >= MAX_BYTES {
         let (body, behind) = rest.split_at(chunker::cut(rest));
-        let id = ChunkId::of(body);
+        let id = ChunkId::from_body(body);
         put(&id, body)?;
         chunks.push((id, body.len()));
         rest = behind;

@@ -117,8 +117,8 @@ pub(super) struct OpenFileTable {
 
 impl OpenFileTable {
     /// Creates the table of a mount of `drive`.
-    pub fn of(drive: &Arc<Drive>) -> Self {
-        Self { inodes: Arc::new(Inodes::of(drive)), ..Self::default() }
+    pub fn new(drive: &Arc<Drive>) -> Self {
+        Self { inodes: Arc::new(Inodes::new(drive)), ..Self::default() }
     }
 
     /// Returns the open file of a node, if there is one.
@@ -152,7 +152,7 @@ impl OpenFileTable {
     ///
     /// # Errors
     /// Returns errors of the catalog.
-    pub fn look(&self, id: NodeId) -> Result<Option<Node>> {
+    pub fn live_node(&self, id: NodeId) -> Result<Option<Node>> {
         if self.count.load(Ordering::SeqCst) == 0 {
             return Ok(None);
         }

@@ -77,7 +77,7 @@ impl<M: Material> Rechunker<M> {
             Some(id) if self.is_idle() || fragment.len >= HOLE_MIN_BYTES => self.hole(id, fragment.len),
             _ if !fragment.is_whole_chunk() => self.feed(fragment),
             _ if self.is_idle() => self.keep_or_wait(fragment),
-            _ => self.meet(fragment),
+            _ => self.rejoin(fragment),
         }
     }
 
@@ -149,20 +149,20 @@ impl<M: Material> Rechunker<M> {
         let is_long = self.is_long();
         match self.small.take() {
             Some(small) if new_bytes_follow || (is_long && small.len < ISLAND_MIN_BYTES) => self.feed(small),
-            Some(small) => self.keep(small),
+            Some(small) => self.reuse(small),
             None => Ok(()),
         }
     }
 
     fn keep_or_wait(&mut self, fragment: Fragment) -> Result<()> {
         if fragment.len >= MIN_BYTES as u64 {
-            return self.keep(fragment);
+            return self.reuse(fragment);
         }
         self.small = Some(fragment);
         Ok(())
     }
 
-    fn keep(&mut self, fragment: Fragment) -> Result<()> {
+    fn reuse(&mut self, fragment: Fragment) -> Result<()> {
         self.extents += 1;
         fragment.chunk().map_or(Ok(()), |id| self.material.list(id, fragment.len))
     }
@@ -188,7 +188,7 @@ impl<M: Material> Rechunker<M> {
     }
 
     /// Reads an unchanged chunk that follows changed bytes. If a cut falls on its start, it is kept.
-    fn meet(&mut self, fragment: Fragment) -> Result<()> {
+    fn rejoin(&mut self, fragment: Fragment) -> Result<()> {
         self.cut_certain()?;
         if self.is_idle() {
             return self.keep_or_wait(fragment);
@@ -246,7 +246,7 @@ impl<M: Material> Rechunker<M> {
 }
 
 fn store(material: &mut impl Material, body: &[u8]) -> Result<()> {
-    let id = ChunkId::of(body);
+    let id = ChunkId::from_body(body);
     material.put(&id, body)?;
     material.list(id, body.len() as u64)
 }

@@ -70,7 +70,7 @@ fn a_change_in_the_middle_replaces_only_nearby_chunks() {
     new[8 << 20] ^= 1;
     let mut rechunker = Rechunker::new(InMemory { content: &new, ..InMemory::default() });
     for located in manifest.locate(0) {
-        let clean = Fragment::of(located.start, located.extent);
+        let clean = Fragment::from_extent(located.start, located.extent);
         if located.start <= 8 << 20 && clean.end() > 8 << 20 {
             let mid = 8 << 20;
             if mid > clean.at {
@@ -97,7 +97,7 @@ fn rechunking_reads_little_even_if_boundaries_never_meet() {
     let len_bytes = 100_003;
     rechunker.add(Fragment { at: 0, len: 1, backing: BackingStore::Staged }).expect("the fragment is stored");
     for at in (0..content.len() as u64 - len_bytes).step_by(len_bytes as usize) {
-        let whole = Fragment::of(at, Extent { id: ChunkId([7; 32]), len_bytes });
+        let whole = Fragment::from_extent(at, Extent { id: ChunkId([7; 32]), len_bytes });
         let fragment = if at == 0 { whole.part(1, len_bytes) } else { whole };
         rechunker.add(fragment).expect("the fragment is kept");
     }

@@ -250,7 +250,7 @@ fn repeating_a_commit_succeeds_despite_new_locks() {
     f.drive.locks().acquire(&f.actor, lock_of(id, false)).expect("lock was acquired");
     assert_eq!(commit(1, 0o640).expect("repeated commit").changes, []);
     assert_eq!(commit(2, 0o640).expect_err("another commit is refused").kind(), ErrorKind::Locked);
-    f.drive.settle().expect("the log is durable");
+    f.drive.wait_durable().expect("the log is durable");
     assert_eq!(f.drive.node(id).expect("node exists").mode, 0o600);
 }
 

@@ -62,7 +62,7 @@ impl Server {
         let [start, end] = [MIB, MIB / 3].map(|length| random.bytes(length));
         let lease = self.chunks.lease();
         let [first, last] = [&start, &end].map(|body| {
-            let id = ChunkId::of(body);
+            let id = ChunkId::from_body(body);
             self.chunks.put(&lease, &id, body).expect("the chunk is stored");
             id
         });
@@ -132,21 +132,21 @@ fn long_files_get_the_hash_of_their_present_bytes() {
     let (_, sparse) = server.put_sparse("sparse", 150);
     server.put("short", b"short");
     assert_eq!(["file", "sparse"].map(|file| server.hash(file)), [None, None]);
-    assert_eq!(server.hash("short"), Some(ChunkId::of(b"short")));
+    assert_eq!(server.hash("short"), Some(ChunkId::from_body(b"short")));
     server.work();
-    assert_eq!(server.hash("file"), Some(ChunkId::of(&old)));
+    assert_eq!(server.hash("file"), Some(ChunkId::from_body(&old)));
     assert_eq!(server.hash("sparse"), Some(sparse));
 
     let to = (ROOT, name("copy"));
     let copy = server.drive.copier(&server.actor).copy(file, CopyDepth::Infinity, to);
     copy.expect("the file is copied");
     server.put("file", &new);
-    assert_eq!(["copy", "file"].map(|file| server.hash(file)), [Some(ChunkId::of(&old)), None]);
+    assert_eq!(["copy", "file"].map(|file| server.hash(file)), [Some(ChunkId::from_body(&old)), None]);
     server.work();
-    assert_eq!(server.hash("file"), Some(ChunkId::of(&new)));
+    assert_eq!(server.hash("file"), Some(ChunkId::from_body(&new)));
     // The old content comes back.
     server.put("file", &old);
-    assert_eq!(server.hash("file"), Some(ChunkId::of(&old)));
+    assert_eq!(server.hash("file"), Some(ChunkId::from_body(&old)));
 }
 
 #[test]
@@ -209,9 +209,9 @@ fn a_request_can_compute_a_hash() {
 fn very_long_contents_get_no_time_unless_a_client_asks() {
     let mut random = Random::seeded();
     let chunk = random.bytes(MIB);
-    for id in [ChunkId::HOLE, ChunkId::UNWRITTEN, ChunkId::of(&chunk)] {
+    for id in [ChunkId::HOLE, ChunkId::UNWRITTEN, ChunkId::from_body(&chunk)] {
         let server = Server::new();
-        server.chunks.put(&server.chunks.lease(), &ChunkId::of(&chunk), &chunk).expect("it is stored");
+        server.chunks.put(&server.chunks.lease(), &ChunkId::from_body(&chunk), &chunk).expect("it is stored");
         // 16 GiB take some seconds.
         let mut long = Manifest::default();
         (0..16 << 10).for_each(|_| long.push(id, MIB as u64));
@@ -219,6 +219,6 @@ fn very_long_contents_get_no_time_unless_a_client_asks() {
         let film = random.bytes(3 * MIB);
         server.put("film", &film);
         server.work();
-        assert_eq!((server.hash("film"), server.hash("long")), (Some(ChunkId::of(&film)), None));
+        assert_eq!((server.hash("film"), server.hash("long")), (Some(ChunkId::from_body(&film)), None));
     }
 }

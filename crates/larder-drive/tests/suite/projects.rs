@@ -340,7 +340,7 @@ fn a_copy_in_another_project_has_the_hash_of_its_source() {
     let copy = server.photos.resolve(&DrivePath::parse("/copy/film").expect("the path is valid"));
     let copy = copy.expect("the file was copied");
     let hash = server.photos.content_hash(copy.head().expect("the node is a file"));
-    assert_eq!(hash.expect("the index answers"), Some(ChunkId::of(&film)));
+    assert_eq!(hash.expect("the index answers"), Some(ChunkId::from_body(&film)));
 }
 
 #[test]

@@ -81,7 +81,7 @@ pub(crate) struct DriveAccess<'a> {
 
 impl Invalidator {
     /// Creates the queue of a mount.
-    pub(crate) fn of(mount: u64) -> Self {
+    pub(crate) fn new(mount: u64) -> Self {
         Self { mount, ..Self::default() }
     }
 
@@ -195,13 +195,13 @@ impl Invalidator {
     /// Waits until the kernel has been notified of everything recorded so far, except for pages that reads
     /// hold. Waits up to `limit` for names and attributes, and up to `limit` again for pages. Returns false
     /// on a timeout.
-    pub(crate) fn settle(&self, limit: Duration) -> bool {
+    pub(crate) fn flush(&self, limit: Duration) -> bool {
         let mut state = self.state.lock();
         let commits_seen = state.commits_seen;
         let behind = |state: &mut InvalidatorState| state.commits_sent < commits_seen && !state.ended;
         let is_late = self.changed.wait_while_for(&mut state, behind, limit).timed_out();
         drop(state);
-        !is_late && self.pages.settle(limit)
+        !is_late && self.pages.flush(limit)
     }
 
     /// Makes [`Invalidator::send`] and the thread that drops pages return.
@@ -301,7 +301,7 @@ impl Invalidator {
                 notices.attributes(id);
                 // The file is open for writing and kept its inode, so its old pages have to go.
                 if notices.inodes().current(id) == *inode && !self.pages.push(id) {
-                    self.pages.settle(ROOM_WAIT);
+                    self.pages.flush(ROOM_WAIT);
                     if !self.pages.push(id) {
                         return false;
                     }

@@ -99,7 +99,7 @@ impl PageDropQueue {
 
     /// Waits until everything queued so far was processed, or deferred because of reads. Returns false after
     /// `limit`.
-    pub(crate) fn settle(&self, limit: Duration) -> bool {
+    pub(crate) fn flush(&self, limit: Duration) -> bool {
         let mut state = self.state.lock();
         let pushed = state.pushed;
         let behind = |state: &mut PageQueue| state.passed < pushed && !state.ended;
@@ -170,7 +170,7 @@ mod tests {
         let second = pages.reading(Inode(7));
         assert!(pages.push(NodeId(7)) && pages.push(NodeId(8)));
         let limit = Duration::from_secs(30);
-        assert!(pages.settle(limit), "deferred pages delay nothing");
+        assert!(pages.flush(limit), "deferred pages delay nothing");
         assert_eq!(drops.recv_timeout(limit), Ok(8));
         assert!(pages.is_pending(NodeId(7)));
         drop(first);

@@ -187,6 +187,6 @@ mod tests {
         let invalidator = Invalidator::default();
         let changes = [CatalogChange::Record { table: RecordTable::Members, key: Vec::new() }];
         invalidator.note(&CommitEvent { door: Door::Api, mount: 0, changes: &changes });
-        assert!(invalidator.settle(Duration::ZERO));
+        assert!(invalidator.flush(Duration::ZERO));
     }
 }

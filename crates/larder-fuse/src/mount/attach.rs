@@ -253,7 +253,7 @@ pub(crate) struct Switch(OwnedFd);
 impl Switch {
     /// Opens the switch of connection `minor`. Returns `None` without the necessary rights, and for users
     /// other than root also if `fusectl` is not mounted. systemd mounts it.
-    pub(crate) fn of(minor: u32) -> Option<Self> {
+    pub(crate) fn open(minor: u32) -> Option<Self> {
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
         let path = format!("{minor}/abort");
         let mounted = Path::new("/sys/fs/fuse/connections").join(&path);

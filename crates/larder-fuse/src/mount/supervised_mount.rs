@@ -60,7 +60,7 @@ impl SupervisedMount {
 
     /// Aborts the connection. The mount stays in place, unless only an unmount can end it.
     pub(crate) fn cut(&self) {
-        match attach::Switch::of(self.minor) {
+        match attach::Switch::open(self.minor) {
             Some(switch) => switch.cut(),
             None => self.take_away(),
         }

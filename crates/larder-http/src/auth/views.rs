@@ -25,8 +25,8 @@ impl Views {
     ///
     /// # Errors
     /// Errors of the catalog.
-    pub(crate) fn of(&self, project: &ProjectHandle, device: &Token) -> Result<Arc<Drive>> {
-        let ruled = rules::of(&project.drive, &device.id)?;
+    pub(crate) fn get(&self, project: &ProjectHandle, device: &Token) -> Result<Arc<Drive>> {
+        let ruled = rules::read(&project.drive, &device.id)?;
         if ruled.version == 0 {
             return Ok(project.drive.clone());
         }

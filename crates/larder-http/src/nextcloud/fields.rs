@@ -22,7 +22,7 @@ impl Fields {
     ///
     /// # Errors
     /// `Invalid` for a body that is too long or incomplete, and for damaged JSON.
-    pub(crate) async fn of(uri: &Uri, body: Body) -> Result<Self> {
+    pub(crate) async fn read(uri: &Uri, body: Body) -> Result<Self> {
         let wrong = || Error::invalid("the body of the request cannot be read");
         let body = to_bytes(body, BODY_MAX_BYTES).await.map_err(|_| wrong())?;
         let query = uri.query().unwrap_or_default();

@@ -118,7 +118,7 @@ pub(crate) async fn begin(
     let agent = request.headers().get(header::USER_AGENT).map_or(&b""[..], HeaderValue::as_bytes);
     let agent = String::from_utf8_lossy(agent).into_owned();
     let server = pages.guard.url(&request, client);
-    let sent = SentForm::of(request.into_body()).await;
+    let sent = SentForm::read(request.into_body()).await;
     let [device, replaces] = ["device", "replaces"].map(|name| sent.as_ref()?.field(name));
     let kind = if device.is_some() { TokenKind::Device } else { TokenKind::App };
     let name = name_of(&device.unwrap_or(agent));
@@ -137,7 +137,7 @@ pub(crate) async fn poll(
     request: Request,
 ) -> Response {
     let server = pages.guard.url(&request, client);
-    let Some(form) = SentForm::of(request.into_body()).await else {
+    let Some(form) = SentForm::read(request.into_body()).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
     let granted = form.field("token").and_then(|token| pages.log_ins.take(&token, Instant::now()));
@@ -178,7 +178,7 @@ pub(crate) async fn grant(
     let (head, body) = request.into_parts();
     let flow = flow_of(&head.uri);
     let Some(asking) = pages.log_ins.client(flow, Instant::now()) else { return ended() };
-    let Some(sent) = SentForm::of(body).await else { return StatusCode::BAD_REQUEST.into_response() };
+    let Some(sent) = SentForm::read(body).await else { return StatusCode::BAD_REQUEST.into_response() };
     let team = pages.auth.team();
     let refused_with = |problem: &str| {
         form_page(StatusCode::FORBIDDEN, &asking, problem, &other_ways(team, &head.uri, None))

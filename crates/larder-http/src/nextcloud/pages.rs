@@ -92,7 +92,7 @@ async fn call(
         }
         ("DELETE", "core/apppassword") => log_out(&pages.api, &caller).await,
         ("GET", search::PROVIDERS) => Ok(search::providers()),
-        ("GET", search::OF_FILES) => match Fields::of(&head.uri, body).await {
+        ("GET", search::OF_FILES) => match Fields::read(&head.uri, body).await {
             Ok(fields) => {
                 pages.api.run(&caller, move |team, by| search::files(team, by, &fields, &server)).await
             }
@@ -100,7 +100,7 @@ async fn call(
         },
         (method, name) if name.starts_with(shares::CALL) && head.headers.contains_key("ocs-apirequest") => {
             let number = name[shares::CALL.len()..].trim_start_matches('/').to_owned();
-            match Fields::of(&head.uri, body).await {
+            match Fields::read(&head.uri, body).await {
                 Ok(fields) => {
                     share(
                         &pages.api,

@@ -148,7 +148,7 @@ async fn link(
         _ => None,
     };
     let Some((identity, to)) = pages.log_ins.find(Instant::now(), of_browser) else { return ended() };
-    let Some(sent) = SentForm::of(body).await else { return StatusCode::BAD_REQUEST.into_response() };
+    let Some(sent) = SentForm::read(body).await else { return StatusCode::BAD_REQUEST.into_response() };
     let name = sent.field("name").filter(|_| pages.provider.settings.allows_sign_up);
     let owner = match name {
         Some(name) => Owner::New(name),

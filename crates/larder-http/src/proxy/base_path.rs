@@ -28,7 +28,7 @@ pub(crate) struct BasePath(String);
 
 impl BasePath {
     /// Returns the base path of the request with these extensions. Its URL does not contain it any more.
-    pub(crate) fn of(request: &Extensions) -> &str {
+    pub(crate) fn from_request(request: &Extensions) -> &str {
         request.get::<Self>().map_or("", Self::as_str)
     }
 

@@ -7,8 +7,8 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Uri};
 
 /// Removes `base` from the URLs of a request, unless the proxy has done that, and keeps it for
-/// [`BasePath::of`]. URLs in headers also lose the public host: they are compared with Host, and the proxy
-/// may have sent another name there.
+/// [`BasePath::from_request`]. URLs in headers also lose the public host: they are compared with Host, and
+/// the proxy may have sent another name there.
 pub(crate) fn convert<B>(request: &mut Request<B>, base: BasePath, public_url: Option<&PublicUrl>) {
     if let Some(uri) = inner_uri(request.uri(), &base) {
         *request.uri_mut() = uri;
@@ -71,7 +71,7 @@ mod tests {
         let request = Request::builder().method("MOVE").uri(url).header("Destination", destination);
         let mut request = request.body(()).expect("the request is valid");
         convert(&mut request, public_url.base().clone(), Some(&public_url));
-        assert_eq!(BasePath::of(request.extensions()), public_url.base().as_str());
+        assert_eq!(BasePath::from_request(request.extensions()), public_url.base().as_str());
         let destination = request.headers()["destination"].to_str().expect("the header is text").to_owned();
         [request.uri().to_string(), destination]
     }

@@ -141,7 +141,7 @@ impl Shares {
             drive,
             node,
             name,
-            base: BasePath::of(request.extensions()).to_owned(),
+            base: BasePath::from_request(request.extensions()).to_owned(),
             account_check,
             about: about(&link),
             takes_files: link.kind.takes_files() && !is_full,

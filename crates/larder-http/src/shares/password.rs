@@ -82,7 +82,7 @@ impl Passwords {
             return form("");
         }
         let (head, body) = request.into_parts();
-        let Some(sent) = SentForm::of(Body::new(body)).await else {
+        let Some(sent) = SentForm::read(Body::new(body)).await else {
             return StatusCode::BAD_REQUEST.into_response();
         };
         let password = sent.field("password").unwrap_or_default();
@@ -137,7 +137,7 @@ impl Passwords {
 
     /// Returns the response that sets the cookie, and shows the page that was requested first.
     fn admitted(&self, request: &Parts, client: Client, value: &str) -> Response {
-        let base = BasePath::of(&request.extensions);
+        let base = BasePath::from_request(&request.extensions);
         let path = request.uri.path();
         let link: Vec<&str> = path.split('/').take(3).collect();
         let link = format!("{base}{}", link.join("/"));

@@ -119,7 +119,7 @@ fn read(files: &TlsFiles, challenges: &Arc<Challenges>) -> Result<Current> {
     let wrong = |origin: &str, why: String| Error::invalid(format!("{origin}: {why}"));
     let chain = certificates(&files.cert, &files.cert_origin)?;
     let fingerprint = format!("{FINGERPRINT}{}", hex::digits(&Sha256::digest(&chain[0])[..]));
-    let validity = Validity::of(&chain[0]);
+    let validity = Validity::parse(&chain[0]);
     let key = PrivateKeyDer::from_pem_file(&files.key)
         .map_err(|e| wrong(&files.key_origin, format!("{}: {e}", files.key.display())))?;
     #[expect(deprecated, reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes")]

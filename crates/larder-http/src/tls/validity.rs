@@ -26,7 +26,7 @@ pub struct Validity {
 
 impl Validity {
     /// Reads the validity of a certificate in DER. Returns `None` if it cannot be read.
-    pub(crate) fn of(certificate: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(certificate: &[u8]) -> Option<Self> {
         let mut signed = Values(certificate).sequence()?.sequence()?;
         let (first, _) = signed.next()?;
         if first == VERSION {
@@ -41,7 +41,7 @@ impl Validity {
 
     /// Returns how long the certificate need not be renewed, or `None` once less than a third of its time is
     /// left. Source: <https://letsencrypt.org/docs/integration-guide/#when-to-renew>
-    pub fn rest(&self, now: Timestamp) -> Option<Duration> {
+    pub fn time_until_due(&self, now: Timestamp) -> Option<Duration> {
         let third = self.end.0.saturating_sub(self.start.0) / 3;
         let rest_ns = self.end.0.saturating_sub(third).saturating_sub(now.0);
         u64::try_from(rest_ns).ok().filter(|rest_ns| *rest_ns > 0).map(Duration::from_nanos)
@@ -108,19 +108,19 @@ mod tests {
             params.not_after = date_time_ymd(year, 1, 1);
             let certificate = params.self_signed(&key).expect("the certificate is signed");
             let [start, end] = [1_797_724_800, seconds].map(|seconds| Timestamp::new(seconds, 0));
-            assert_eq!(Validity::of(certificate.der()), Some(Validity { start, end }), "{year}");
+            assert_eq!(Validity::parse(certificate.der()), Some(Validity { start, end }), "{year}");
         }
-        assert_eq!(Validity::of(b"no certificate"), None);
+        assert_eq!(Validity::parse(b"no certificate"), None);
     }
 
     #[test]
     fn a_third_of_the_time_is_left_for_a_renewal() {
         let day = |days: i64| Timestamp::new(days * 86_400, 0);
         let validity = Validity { start: day(0), end: day(90) };
-        assert_eq!(validity.rest(day(0)), Some(Duration::from_secs(60 * 86_400)));
-        assert_eq!(validity.rest(day(59)), Some(Duration::from_secs(86_400)));
+        assert_eq!(validity.time_until_due(day(0)), Some(Duration::from_secs(60 * 86_400)));
+        assert_eq!(validity.time_until_due(day(59)), Some(Duration::from_secs(86_400)));
         for due in [60, 89, 90, 1000] {
-            assert_eq!(validity.rest(day(due)), None, "{due}");
+            assert_eq!(validity.time_until_due(day(due)), None, "{due}");
         }
     }
 
@@ -128,13 +128,13 @@ mod tests {
     fn no_certificate_of_an_authority_panics() {
         let valid = b"\x30\x34\x30\x30\xa0\x03\x02\x01\x02\x02\x01\x07\x30\x00\x30\x00\
             \x30\x20\x17\x0d261220000000Z\x18\x0f20600101000000Z\x30\x00\x30\x00";
-        assert!(Validity::of(valid).is_some());
+        assert!(Validity::parse(valid).is_some());
         // The sum of this length and its position is beyond the highest number.
         let endless = b"\x30\x0c\x30\x0a\x02\x88\xff\xff\xff\xff\xff\xff\xff\xf4";
         // The parser of times fails at this one, which is after the last year in UTC.
         let late = b"\x30\x22\x30\x20\x02\x01\x07\x30\x00\x30\x00\
             \x30\x17\x18\x1399991231235959-0100\x18\x00";
         let inputs: [&[u8]; 3] = [valid, endless, late];
-        fuzz(&inputs, |der| Validity::of(der).map(|validity| validity.rest(validity.start)));
+        fuzz(&inputs, |der| Validity::parse(der).map(|validity| validity.time_until_due(validity.start)));
     }
 }

@@ -277,7 +277,7 @@ fn copy_name(path: &[u8], content: &ItemContent, device: &str) -> Option<TreePat
     let hash = match content {
         ItemContent::Folder | ItemContent::Unread(_) => String::new(),
         ItemContent::File(head) => format!(", {}", &head.etag()[..8]),
-        ItemContent::Symlink(target) => format!(", {:08x}", ChunkId::of(target).prefix() >> 32),
+        ItemContent::Symlink(target) => format!(", {:08x}", ChunkId::from_body(target).prefix() >> 32),
     };
     let label = format!("conflict from {device}{hash}");
     let name = Name::new(name(path)).and_then(|name| name.labelled(&label)).ok()?;

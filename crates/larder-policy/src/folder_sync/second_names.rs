@@ -35,7 +35,7 @@ impl SecondNames {
     }
 
     /// Returns the second name of the item at `path`, if it has one.
-    pub fn of(&self, path: &[u8]) -> Option<&Vec<u8>> {
+    pub fn get(&self, path: &[u8]) -> Option<&Vec<u8>> {
         self.0.get(path)
     }
 

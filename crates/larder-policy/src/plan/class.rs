@@ -16,7 +16,7 @@ impl Class {
     pub(super) const READAHEAD: Class = Class(1);
     const PIN: u8 = CLASSES as u8 - 1;
 
-    pub(super) fn of(urgency: Urgency) -> Self {
+    pub(super) fn from_urgency(urgency: Urgency) -> Self {
         Class(match urgency {
             Urgency::Reader => 0,
             Urgency::Readahead => 1,
@@ -54,7 +54,10 @@ fn classes_are_in_the_order_of_urgency() {
         .chain((1..=10).rev().map(requested))
         .chain([Urgency::Pin]);
     for (index, urgency) in order.enumerate() {
-        assert_eq!((Class::of(urgency).index(), Class::from_index(index).urgency()), (index, urgency));
+        assert_eq!(
+            (Class::from_urgency(urgency).index(), Class::from_index(index).urgency()),
+            (index, urgency)
+        );
     }
     assert!(Priority::new(0).is_err() && Priority::new(11).is_err());
 }

@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 ///     job: JobId(1),
 ///     urgency: Urgency::Reader,
 ///     of: NodeId(7),
-///     chunks: vec![(ChunkId::of(b"hello"), 5)],
+///     chunks: vec![(ChunkId::from_body(b"hello"), 5)],
 ///     here: Amount::default(),
 ///     deadline: None,
 ///     ttl: None,
@@ -182,7 +182,7 @@ impl Planner {
             return Err(Error::unavailable("too many transfers are queued"));
         }
         let mut job = Job {
-            class: Class::of(urgency),
+            class: Class::from_urgency(urgency),
             is_paused: false,
             slots: Vec::with_capacity(chunks.len()),
             done: here,
@@ -214,7 +214,7 @@ impl Planner {
 
     fn reprioritize(&mut self, id: JobId, urgency: Urgency) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        job.class = Class::of(urgency);
+        job.class = Class::from_urgency(urgency);
         job.wait_as_reader(self.now, &self.settings);
         self.set_timer(id);
         self.update_class(id);

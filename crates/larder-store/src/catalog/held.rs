@@ -54,34 +54,34 @@ impl HeldContent {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; errors from the index.
-    pub fn of(catalog: &dyn Catalog, head: &Head) -> Result<Option<Self>> {
+    pub fn read(catalog: &dyn Catalog, head: &Head) -> Result<Option<Self>> {
         Ok(Self::expected(catalog, head)?.0)
     }
 
     /// Returns the same for the content of a file, or else for its newest version that devices hold.
     ///
     /// # Errors
-    /// `NotFound` for an unknown file; same as [`HeldContent::of`].
+    /// `NotFound` for an unknown file; same as [`HeldContent::read`].
     pub fn of_file(catalog: &dyn Catalog, file: NodeId) -> Result<Option<Self>> {
         let node = catalog.node(file)?;
         if let Some(head) = node.head()
-            && let Some(held) = Self::of(catalog, head)?
+            && let Some(held) = Self::read(catalog, head)?
         {
             return Ok(Some(held));
         }
         let mut newest = None;
         for old in versions(catalog, file).take(VERSIONS_MAX) {
             if let Some(head) = old?.node.head() {
-                newest = Self::of(catalog, head)?.or(newest);
+                newest = Self::read(catalog, head)?.or(newest);
             }
         }
         Ok(newest)
     }
 
-    /// Does the same as [`HeldContent::of`], and returns the precondition that this has not changed since.
+    /// Does the same as [`HeldContent::read`], and returns the precondition that this has not changed since.
     ///
     /// # Errors
-    /// Same as [`HeldContent::of`].
+    /// Same as [`HeldContent::read`].
     pub fn expected(catalog: &dyn Catalog, head: &Head) -> Result<(Option<Self>, Expect)> {
         let key = head.digest();
         let value = catalog.record(RawTable::Held, &key)?;

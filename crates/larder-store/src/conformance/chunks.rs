@@ -32,12 +32,12 @@ fn bodies() -> Vec<Vec<u8>> {
 fn stored_chunks_are_returned(store: &dyn ChunkStore) {
     let lease = store.lease();
     for body in bodies() {
-        let put = store.put(&lease, &ChunkId::of(&body), &body).expect("the content is stored");
+        let put = store.put(&lease, &ChunkId::from_body(&body), &body).expect("the content is stored");
         assert!(matches!(put, Put::New { .. }), "{} bytes", body.len());
     }
     let check = || {
         for body in bodies() {
-            let id = ChunkId::of(&body);
+            let id = ChunkId::from_body(&body);
             store.prefetch(&[id]);
             let near = store.try_get(&id);
             assert!(near.is_none_or(|found| found == body), "{} bytes in memory", body.len());
@@ -62,7 +62,7 @@ fn a_missing_chunk_is_not_found(store: &dyn ChunkStore) {
 
 fn a_second_put_writes_nothing(store: &dyn ChunkStore) {
     let body = noise(1, 10_000);
-    let id = ChunkId::of(&body);
+    let id = ChunkId::from_body(&body);
     assert!(matches!(store.put(&store.lease(), &id, &body).expect("the content is stored"), Put::New { .. }));
     assert_eq!(store.put(&store.lease(), &id, &body).expect("chunk is stored"), Put::Known);
     store.sync().expect("the log is durable");
@@ -71,7 +71,7 @@ fn a_second_put_writes_nothing(store: &dyn ChunkStore) {
 
 fn chunks_can_be_stored_together(store: &dyn ChunkStore) {
     let lease = store.lease();
-    let chunk = |body: Vec<u8>| (ChunkId::of(&body), Bytes::from(body));
+    let chunk = |body: Vec<u8>| (ChunkId::from_body(&body), Bytes::from(body));
     let chunks: Vec<(ChunkId, Bytes)> = bodies().into_iter().map(chunk).collect();
     // The store has one of them already, and all of them the second time.
     store.put(&lease, &chunks[3].0, &chunks[3].1).expect("the content is stored");
@@ -86,7 +86,7 @@ fn chunks_can_be_stored_together(store: &dyn ChunkStore) {
 fn missing_returns_absent_chunks_in_order(store: &dyn ChunkStore) {
     let lease = store.lease();
     let bodies: Vec<Vec<u8>> = (0..20).map(|i| noise(i, 100)).collect();
-    let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::of(body)).collect();
+    let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::from_body(body)).collect();
     for (id, body) in ids.iter().zip(&bodies).step_by(3) {
         store.put(&lease, id, body).expect("the content is stored");
     }
@@ -103,8 +103,8 @@ fn writers_do_not_disturb_each_other(store: &dyn ChunkStore) {
                 for i in 0..50 {
                     // Half of the bodies are the same for all writers.
                     let body = noise(if i % 2 == 0 { i } else { 1000 * (writer + 1) + i }, 5000);
-                    store.put(&lease, &ChunkId::of(&body), &body).expect("the content is stored");
-                    assert!(store.get(&ChunkId::of(&body)).expect("chunk exists") == body);
+                    store.put(&lease, &ChunkId::from_body(&body), &body).expect("the content is stored");
+                    assert!(store.get(&ChunkId::from_body(&body)).expect("chunk exists") == body);
                     if i % 10 == 0 {
                         store.sync().expect("the log is durable");
                     }

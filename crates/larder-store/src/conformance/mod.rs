@@ -170,7 +170,7 @@ fn create(id: NodeId, parent: NodeId, text: &str, kind: NodeKind) -> Op {
 }
 
 fn head(size_bytes: u64) -> Head {
-    let id = ChunkId::of(&size_bytes.to_le_bytes());
+    let id = ChunkId::from_body(&size_bytes.to_le_bytes());
     let extents = vec![Extent { id, len_bytes: size_bytes }];
     Head { size_bytes, allocated_bytes: size_bytes, depth: 0, extents }
 }

@@ -54,7 +54,7 @@ impl LockIndex {
         carried.dedup_by(|a, b| a.lock.token == b.lock.token);
         let mut found = LockCounts::default();
         let own = carried.iter().filter(|held| held.lock.user == by.user);
-        own.for_each(|held| found.add(LockCounts::of(&held.lock)));
+        own.for_each(|held| found.add(LockCounts::from_lock(&held.lock)));
         found
     }
 

@@ -19,7 +19,7 @@ pub(super) struct LockCounts {
 }
 
 impl LockCounts {
-    pub(super) fn of(lock: &Lock) -> LockCounts {
+    pub(super) fn from_lock(lock: &Lock) -> LockCounts {
         if lock.shared {
             LockCounts { exclusive: 0, shared: 1 }
         } else {
@@ -129,7 +129,7 @@ impl LockIndex {
     /// Adds a lock.
     pub(super) fn insert(&mut self, held: HeldLock, above: &[NodeId]) {
         let root = held.lock.root;
-        let tally = LockCounts::of(&held.lock);
+        let tally = LockCounts::from_lock(&held.lock);
         // If a move was not reported, the node must not be in two chains.
         for (depth, parent) in above.iter().enumerate() {
             let node = if depth == 0 { root } else { above[depth - 1] };
@@ -157,7 +157,7 @@ impl LockIndex {
         let Some(held) = self.locks.remove(token) else { return };
         self.ends.remove(&(held.deadline, token.to_owned()));
         let root = held.lock.root;
-        let tally = LockCounts::of(&held.lock);
+        let tally = LockCounts::from_lock(&held.lock);
         if let Some(place) = self.places.get_mut(&root) {
             place.tokens.remove(token);
             if held.lock.deep { place.deep.remove(tally) } else { place.shallow.remove(tally) }

@@ -106,7 +106,7 @@ impl Engine {
             return self.reread(id, location);
         }
         let body = self.cached_record(location)?.slice(HEADER_BYTES..);
-        let right = ChunkId::of(&body) == *id;
+        let right = ChunkId::from_body(&body) == *id;
         right.then(|| self.verified.insert(location.position)).map(|()| body)
     }
 
@@ -224,7 +224,7 @@ impl Engine {
         plain.for_each(|header| self.verified.insert(header.position));
         let slots = chunks.into_iter().zip(&headers).flat_map(|(chunk, header)| {
             let healed = chunk.is_healed.then(|| (slot::quarantine_key(&header.id), None));
-            [(chunk.key, Some(RecordLocation::of(header).chunk_slot()))].into_iter().chain(healed)
+            [(chunk.key, Some(RecordLocation::from_header(header).chunk_slot()))].into_iter().chain(healed)
         });
         self.apply_slots(log, slots);
         Ok(headers.iter().map(|header| u64::from(header.record_bytes())).sum())

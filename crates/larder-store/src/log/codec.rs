@@ -72,7 +72,7 @@ impl Codec {
         if flags & ZSTD != 0 {
             body = self.decompress(&body, raw_len as usize)?;
         }
-        if ChunkId::of(&body) == *id {
+        if ChunkId::from_body(&body) == *id {
             Ok(body)
         } else {
             Err(Error::corrupt(format!("chunk {id} is damaged")))
@@ -111,7 +111,7 @@ impl Codec {
     /// points to that record.
     pub(crate) fn slot(&self, header: &Header, value: &[u8]) -> Vec<u8> {
         match &self.seal {
-            _ if edits::is_long(value) => RecordLocation::of(header).pointer_slot(),
+            _ if edits::is_long(value) => RecordLocation::from_header(header).pointer_slot(),
             Some(seal) => slot::sealed(&seal.seal(value)),
             None => slot::inline(value),
         }
@@ -196,7 +196,7 @@ mod tests {
             assert_eq!(packed.is_some(), len > PLAIN_MAX_BYTES, "{len} bytes");
             let Some(Payload { flags, raw_len, bytes, .. }) = packed else { continue };
             assert!(bytes.len() < len / 10, "{len} bytes became {}", bytes.len());
-            let read = codec.decode_chunk(&ChunkId::of(body), flags, raw_len, bytes);
+            let read = codec.decode_chunk(&ChunkId::from_body(body), flags, raw_len, bytes);
             assert!(read.expect("the payload is intact") == body, "{len} bytes");
         }
         assert_eq!(codec.compressors.lock().len(), 1, "all used the same context");
@@ -222,7 +222,7 @@ mod tests {
         let codec = Codec::new(None);
         let body = b"a line of text, and another one\n".repeat(200);
         let Payload { flags, raw_len, bytes, .. } = codec.encode_chunk(&body).expect("text shrinks");
-        let id = ChunkId::of(&body);
+        let id = ChunkId::from_body(&body);
         fuzz(&[bytes], |stored| {
             let Ok(read) = codec.decode_chunk(&id, flags, raw_len, stored.to_vec()) else { return };
             assert!(read == body);

@@ -37,7 +37,7 @@ pub(crate) struct RecordLocation {
 
 impl RecordLocation {
     /// Returns the location of the record that starts with `header`.
-    pub(crate) fn of(header: &Header) -> Self {
+    pub(crate) fn from_header(header: &Header) -> Self {
         let Header { position, stored_len, raw_len, flags, .. } = *header;
         Self { position, stored_len, raw_len, flags }
     }

@@ -75,7 +75,7 @@ fn create(id: NodeId, parent: NodeId, text: &str, kind: NodeKind, draft: bool) -
 }
 
 fn head(size_bytes: u64) -> Head {
-    let id = larder_core::ChunkId::of(&size_bytes.to_le_bytes());
+    let id = larder_core::ChunkId::from_body(&size_bytes.to_le_bytes());
     Head {
         size_bytes,
         allocated_bytes: size_bytes,
@@ -319,7 +319,7 @@ fn repeated_manifest_pages_are_read_once() {
     let f = Fixture::new();
     let chunks = MemoryChunks::default();
     let put = |body: &[u8]| {
-        let id = ChunkId::of(body);
+        let id = ChunkId::from_body(body);
         chunks.put(&chunks.lease(), &id, body).expect("the content is stored");
         id
     };

@@ -145,7 +145,7 @@ fn project_chunks<C: ChunkStore + 'static>(
 ) -> Arc<dyn ChunkStore> {
     let others = projects.chunks(ProjectNumber(9));
     let body = b"the chunk of another project";
-    others.put(&others.lease(), &ChunkId::of(body), body).expect("the chunk is stored");
+    others.put(&others.lease(), &ChunkId::from_body(body), body).expect("the chunk is stored");
     projects.chunks(project)
 }
 

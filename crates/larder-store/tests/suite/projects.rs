@@ -39,7 +39,7 @@ fn a_chunk_is_missing_until_its_project_has_it() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     let bodies: [&[u8]; 2] = [b"of home", b"of photos"];
-    let ids = bodies.map(ChunkId::of);
+    let ids = bodies.map(ChunkId::from_body);
     let missing = || [HOME, PHOTOS, MUSIC].map(|project| server.missing(project, &ids));
     server.write(HOME, "file", &bodies[..1]);
     assert_eq!(missing(), [vec![ids[1]], ids.to_vec(), ids.to_vec()]);
@@ -80,7 +80,7 @@ fn a_repaired_chunk_belongs_to_all_its_projects() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     let bodies = [noise(1, 20_000), noise(2, 20_000)];
-    let ids = bodies.each_ref().map(|body| ChunkId::of(body));
+    let ids = bodies.each_ref().map(|body| ChunkId::from_body(body));
     server.write(HOME, "file", &[&bodies[0], &bodies[1]]);
     server.write(MUSIC, "file", &[&bodies[1]]);
     bodies.iter().for_each(|body| flip(folder.path(), &body[..64], 5000));
@@ -130,7 +130,7 @@ fn a_collection_keeps_what_records_of_projects_have() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     let body = b"a piece of an upload";
-    let id = ChunkId::of(body);
+    let id = ChunkId::from_body(body);
     let len_bytes = body.len() as u64;
     let extents = vec![Extent { id, len_bytes }];
     let head = Head { size_bytes: len_bytes, allocated_bytes: len_bytes, depth: 0, extents };
@@ -162,7 +162,7 @@ fn a_collection_records_what_projects_have() {
     let server = Server::new(store.clone());
     server.write(HOME, "file", &[b"of home", b"shared"]);
     server.write(PHOTOS, "file", &[b"shared", b"of photos"]);
-    let ids = [&b"of home"[..], b"shared", b"of photos"].map(ChunkId::of);
+    let ids = [&b"of home"[..], b"shared", b"of photos"].map(ChunkId::from_body);
     drop(server);
     // As if the log had lost them.
     let keys = store.kv().scan(b"z", None, usize::MAX).expect("the index answers");

@@ -90,10 +90,10 @@ impl Mirror {
             return Ok(None);
         }
         let mut steps = entry.steps.clone();
-        self.create_or_undelete(&mut steps, why.kind(), &ServerState::of(news))?;
-        let replacement = self.resolve_steps(entry.number, steps, ServerState::of(news), how)?;
+        self.create_or_undelete(&mut steps, why.kind(), &ServerState::from_news(news))?;
+        let replacement = self.resolve_steps(entry.number, steps, ServerState::from_news(news), how)?;
         if how.stage == RetryStage::Over
-            && let Some(recovered) = self.recover(entry, &ServerState::of(news), how)?
+            && let Some(recovered) = self.recover(entry, &ServerState::from_news(news), how)?
         {
             return Ok(Some(recovered));
         }
@@ -109,7 +109,7 @@ impl Mirror {
             });
         }
         if is_lost || (how.stage != RetryStage::Some && is_same(&steps)) {
-            return self.recover(entry, &ServerState::of(news), how);
+            return self.recover(entry, &ServerState::from_news(news), how);
         }
         if is_same(&steps) {
             return Ok(None);

@@ -20,7 +20,7 @@ pub(super) struct ServerState {
 }
 
 impl ServerState {
-    pub(super) fn of(news: &[RemoteChange]) -> Self {
+    pub(super) fn from_news(news: &[RemoteChange]) -> Self {
         let mut remote = Self::default();
         for news in news {
             match news {

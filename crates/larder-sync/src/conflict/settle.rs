@@ -34,7 +34,7 @@ pub struct ConflictPaths {
 
 impl ConflictPaths {
     /// Returns `None` if one side has been deleted since.
-    fn of(drive: &Drive, conflict: Conflict) -> Option<Self> {
+    fn find(drive: &Drive, conflict: Conflict) -> Option<Self> {
         let path = |id: NodeId| drive.path_of(id).ok();
         let theirs = path(conflict.theirs)?;
         let ours = path(conflict.ours)?;
@@ -49,7 +49,7 @@ impl Mirror {
     /// Errors from the index.
     pub fn conflicts_below(&self, drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPaths>> {
         let is_below = |inner: &DrivePath| inner.names().starts_with(path.names());
-        let all = self.conflicts()?.into_iter().filter_map(|conflict| ConflictPaths::of(drive, conflict));
+        let all = self.conflicts()?.into_iter().filter_map(|conflict| ConflictPaths::find(drive, conflict));
         Ok(all.filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours)).collect())
     }
 
@@ -59,7 +59,7 @@ impl Mirror {
     /// # Errors
     /// `NotFound` if there is none; `Unsupported` if a side is not a file, unless both are kept; errors of
     /// the commit.
-    pub fn settle(
+    pub fn resolve_conflict(
         &self,
         drive: &Drive,
         actor: &Actor,
@@ -76,7 +76,7 @@ impl Mirror {
             return Err(Error::invalid(format!("{path} has several conflict copies: name one of them")));
         }
         let gone = || Error::not_found(format!("the other file in the conflict of {path} no longer exists"));
-        let paths = ConflictPaths::of(drive, conflict).ok_or_else(gone)?;
+        let paths = ConflictPaths::find(drive, conflict).ok_or_else(gone)?;
         let (expect, ops) = settled(drive, &paths, keep)?;
         drive.commit(actor, expect, ops, Durability::Power)?;
         Ok(paths)

@@ -115,7 +115,7 @@ impl FolderConflict {
     }
 
     fn file_name(&self) -> String {
-        let name = ChunkId::of(format!("{}\0{}", self.path, self.copy).as_bytes()).prefix();
+        let name = ChunkId::from_body(format!("{}\0{}", self.path, self.copy).as_bytes()).prefix();
         format!("{name:016x}{SUFFIX}")
     }
 }

@@ -44,7 +44,7 @@ impl ComparedFile<'_> {
     ) -> Result<Head> {
         let failed = |e| Root::failed(self.path, e);
         let file = self.root.entry(self.path).and_then(|entry| entry.open()).map_err(failed)?;
-        let check = || match EntryStat::of(&file) {
+        let check = || match EntryStat::read(&file) {
             Ok(found) if found.stamp == self.stamp => Ok(()),
             _ => Err(Error::conflict("it was changed while it was read")),
         };

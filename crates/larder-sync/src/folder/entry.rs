@@ -64,7 +64,7 @@ impl EntryStat {
     }
 
     /// Returns the state of an open file or folder.
-    pub(super) fn of(file: impl AsFd) -> Result<Self> {
+    pub(super) fn read(file: impl AsFd) -> Result<Self> {
         Ok(Self::new(&fs::statx(file, c"", AtFlags::EMPTY_PATH, WANTED)?))
     }
 

@@ -38,7 +38,7 @@ impl Filter {
     /// Those of [`check_patterns`].
     pub(super) fn read(folder: &Path, excluded: &str) -> Result<Self> {
         let own = text_at(&folder.join(IGNORE_FILE))?;
-        let hash = ChunkId::of(format!("{own}\0{excluded}").as_bytes()).prefix();
+        let hash = ChunkId::from_body(format!("{own}\0{excluded}").as_bytes()).prefix();
         Ok(Self { patterns: compiled(&own, excluded)?, hash })
     }
 

@@ -76,7 +76,7 @@ impl Round<'_> {
     }
 
     fn set_second_name(&self, path: &[u8], second: Option<Vec<u8>>) -> Result<()> {
-        let is_known = self.root.second_names.read().of(path) == second.as_ref();
+        let is_known = self.root.second_names.read().get(path) == second.as_ref();
         if is_known { Ok(()) } else { self.note(vec![JournalRecord::SecondName(path.to_vec(), second)]) }
     }
 }

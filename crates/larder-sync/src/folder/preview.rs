@@ -28,7 +28,7 @@ impl FolderSync {
             None if is_first => self.parts.check_local(&self.journal.lock(), &root)?,
             None => return Err(self.parts.lost_remote()),
         };
-        let mut rest = self.look(&root, &filter, folder.as_ref(), &tally)?.rows;
+        let mut rest = self.compare(&root, &filter, folder.as_ref(), &tally)?.rows;
         rest.retain(|path, _| !filter.leaves_out(path, false));
         let renamed = renames(&rest);
         for action in &renamed {

@@ -207,7 +207,7 @@ impl Round<'_> {
         let remote = row.remote_item().ok_or_else(|| Error::conflict("it was changed meanwhile"))?.clone();
         let node = NodeId(remote.id.number);
         let wanted = self.wanted_here(path);
-        let place = ChunkId::of(path).prefix();
+        let place = ChunkId::from_body(path).prefix();
         let link = format!("{place:016x}-link");
         let mut part = self.root.part(link.as_bytes()).map_err(failed)?;
         let is_linked = self.link_twin(path, &remote, &part);
@@ -334,7 +334,7 @@ impl Round<'_> {
                 if lengths.get(&id) != Some(&(body.len() as u64)) {
                     return Err(wrong_bytes());
                 }
-                if ChunkId::of(&body) == id {
+                if ChunkId::from_body(&body) == id {
                     chunks.insert(id, body);
                 }
                 Ok(())

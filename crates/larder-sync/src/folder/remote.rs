@@ -72,13 +72,13 @@ impl<'a> Places<'a> {
         Self(all)
     }
 
-    fn of(&self, node: NodeId) -> impl Iterator<Item = &'a [u8]> {
+    fn get(&self, node: NodeId) -> impl Iterator<Item = &'a [u8]> {
         let from = self.0.partition_point(|(id, _)| *id < node.0);
         self.0[from..].iter().take_while(move |(id, _)| *id == node.0).map(|(_, path)| *path)
     }
 
     fn has(&self, node: NodeId) -> bool {
-        self.of(node).next().is_some()
+        self.get(node).next().is_some()
     }
 }
 
@@ -159,7 +159,7 @@ impl RemoteTree<'_> {
                         let id = node.as_ref().map(|node| node.node.id);
                         // A folder that was moved has its old path, too, until that is reported. Other
                         // folders are not synchronised, or new: then they are listed.
-                        let folders = places.of(parent);
+                        let folders = places.get(parent);
                         names.extend(folders.map(|folder| (joined(folder, name.as_bytes()), id)));
                         // The node may also have a known path, and the feed does not report it again.
                         if let Some(node) = node {
@@ -193,7 +193,7 @@ impl RemoteTree<'_> {
         let item = |id: Option<NodeId>| id.and_then(|id| nodes.get(&id).cloned().flatten());
         let mut found: ReportedItems = names.into_iter().map(|(path, id)| (path, item(id))).collect();
         for (id, item) in &nodes {
-            for path in places.of(*id).filter(|path| !path.is_empty()) {
+            for path in places.get(*id).filter(|path| !path.is_empty()) {
                 found.entry(path.to_vec()).or_insert_with(|| item.clone());
             }
         }

@@ -82,7 +82,7 @@ impl Root {
     pub(super) fn open(path: &Path, run: String, second_names: Arc<RwLock<SecondNames>>) -> Result<Self> {
         let open = || -> io::Result<(OwnedFd, EntryStat)> {
             let top = fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-            let found = EntryStat::of(&top)?;
+            let found = EntryStat::read(&top)?;
             Ok((top, found))
         };
         let (top, found) = open().map_err(|e| Error::io(path.display().to_string(), e))?;
@@ -164,7 +164,7 @@ impl Root {
 
     /// Returns what identifies the folder `path`.
     pub(super) fn folder_id(&self, path: &[u8]) -> io::Result<ItemId> {
-        self.folder(path).and_then(EntryStat::of).map(|found| found.stamp.id)
+        self.folder(path).and_then(EntryStat::read).map(|found| found.stamp.id)
     }
 
     /// Returns the entry `path`, which need not exist.

@@ -176,7 +176,7 @@ impl FolderSync {
                 let what = format!("new patterns from the server leave out {left_out} items from now on");
                 round.tally.count(|summary| summary.warnings.push(what));
             }
-            let mut view = self.look(round.root, filter, folder, round.tally)?;
+            let mut view = self.compare(round.root, filter, folder, round.tally)?;
             let before = loop {
                 let times = std::mem::take(&mut view.times);
                 let folders = std::mem::take(&mut view.remote.folders);
@@ -231,7 +231,7 @@ impl FolderSync {
     }
 
     /// Compares both folders with the common state.
-    pub(super) fn look(
+    pub(super) fn compare(
         &self,
         root: &Root,
         filter: &Filter,

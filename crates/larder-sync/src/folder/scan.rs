@@ -163,7 +163,7 @@ impl Scanner<'_> {
                 return (Vec::new(), scan);
             }
         };
-        let Some(found) = EntryStat::of(&place).ok().filter(|found| self.root.has(found)) else {
+        let Some(found) = EntryStat::read(&place).ok().filter(|found| self.root.has(found)) else {
             // A disk was mounted there. The items that it hides are not deleted.
             return (Vec::new(), scan);
         };

@@ -98,7 +98,7 @@ impl LocalTree {
     /// # Errors
     /// Errors of the disk.
     pub(crate) fn id(&self) -> Result<FolderId> {
-        let found = self.root.folder(b"").and_then(|top| EntryStat::of(&top));
+        let found = self.root.folder(b"").and_then(|top| EntryStat::read(&top));
         let EntryStat { stamp, disk, .. } = found.map_err(|e| Root::failed(b".", e))?;
         Ok(FolderId { item: stamp.id, disk: if stamp.id.number == 0 { disk } else { [0; 2] } })
     }
@@ -111,7 +111,7 @@ impl LocalTree {
     /// disappears meanwhile is left out.
     pub(crate) fn entries(&self, folder: &[u8]) -> Result<FolderListing> {
         let (place, names) = self.root.names(folder).map_err(|e| Root::failed(folder, e))?;
-        let is_own = EntryStat::of(&place).is_ok_and(|found| self.root.has(&found));
+        let is_own = EntryStat::read(&place).is_ok_and(|found| self.root.has(&found));
         if !is_own {
             let folder = String::from_utf8_lossy(folder);
             return Err(Error::unsupported(format!("{folder}: something is mounted there")));
@@ -178,7 +178,7 @@ impl LocalTree {
     ) -> Result<Option<ReadFile>> {
         let failed = |e| Root::failed(path, e);
         let file = self.file(path)?;
-        let stamp = EntryStat::of(&file).map_err(failed)?.stamp;
+        let stamp = EntryStat::read(&file).map_err(failed)?.stamp;
         let mut head = HeadBuilder::default();
         let mut hasher = blake3::Hasher::new();
         let cut = known.cut_file(&file, stamp.size_bytes, failed, |id, body| {
@@ -191,7 +191,7 @@ impl LocalTree {
         cut?;
         let head = head.finish(keep)?;
         let hash = ChunkId(*hasher.finalize().as_bytes());
-        let is_same = EntryStat::of(&file).map_err(failed)?.stamp == stamp;
+        let is_same = EntryStat::read(&file).map_err(failed)?.stamp == stamp;
         Ok(is_same.then_some(ReadFile { head, hash, stamp }))
     }
 }
@@ -262,7 +262,7 @@ mod tests {
         let new = KnownChunks::default();
         let read = tree.read(b"film", &new, |_, _| Ok(())).expect("the file is read");
         let read = read.expect("it did not change");
-        assert_eq!((read.head.size_bytes, read.hash), (FILM_BYTES as u64, ChunkId::of(&film)));
+        assert_eq!((read.head.size_bytes, read.hash), (FILM_BYTES as u64, ChunkId::from_body(&film)));
         let edit = |_: ChunkId, _: &[u8]| std::fs::write(&path, "edited").map_err(|e| Error::io("film", e));
         assert!(tree.read(b"film", &new, edit).expect("the file is read").is_none());
     }

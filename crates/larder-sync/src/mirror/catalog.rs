@@ -91,7 +91,7 @@ impl Mirror {
             if project.root.node.id != NodeId::ROOT {
                 return Err(Error::corrupt("the root folder of the server's project has a wrong id"));
             }
-            mirror.keep(vec![adopt(project.root), cursor_record(&project.cursor)])?;
+            mirror.store_server_state(vec![adopt(project.root), cursor_record(&project.cursor)])?;
         }
         // From now on, the present entries can be sent without another claim.
         mirror.commit_here(vec![Op::StartSession { run }], Durability::Power)?;
@@ -130,7 +130,7 @@ impl Mirror {
     }
 
     /// Stores the server's state, and reports the changes that readers may notice.
-    fn keep(&self, ops: Vec<Op>) -> Result<()> {
+    fn store_server_state(&self, ops: Vec<Op>) -> Result<()> {
         let committed = self.commit_here(ops, Durability::Process)?;
         let changes = self.single_flight.visible_before(committed.changes);
         if let Some(listener) = self.listener.get().filter(|_| !changes.is_empty()) {
@@ -161,14 +161,14 @@ impl Mirror {
         let ops = ask(self)?;
         let keeping = self.keeping.lock();
         if !turn.is_overtaken(&ops) {
-            self.keep(turn.without_overtaken(ops))?;
+            self.store_server_state(turn.without_overtaken(ops))?;
             return is_known(self);
         }
         drop(keeping);
         let _exchange = self.exchange.lock();
         let ops = ask(self)?;
         let _keeping = self.keeping.lock();
-        self.keep(turn.without_overtaken(ops))?;
+        self.store_server_state(turn.without_overtaken(ops))?;
         is_known(self)
     }
 

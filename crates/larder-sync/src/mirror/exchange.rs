@@ -149,7 +149,7 @@ impl Mirror {
 
     /// Makes a request that the server answers only to users who may write, and without a change on its disk.
     fn ask_permission(&self) -> Result<()> {
-        self.origin.missing(&[ChunkId::of(b"")]).map(drop)
+        self.origin.missing(&[ChunkId::from_body(b"")]).map(drop)
     }
 
     /// Takes a block of a new range.
@@ -236,7 +236,7 @@ impl Mirror {
     ) -> Result<PushOutcome> {
         let mut is_held = false;
         for head in entries.iter().flat_map(|entry| &entry.steps).filter_map(OutboxStep::head) {
-            is_held |= HeldContent::of(&*self.kept, head)?.is_some();
+            is_held |= HeldContent::read(&*self.kept, head)?.is_some();
         }
         self.push_as(entries, is_held.then_some(&[]), commit)
     }

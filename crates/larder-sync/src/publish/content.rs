@@ -50,7 +50,7 @@ impl ChunkFinder {
         let start = into.len();
         into.resize(start + length as usize, 0);
         let is_read = file.file.read_exact_at(&mut into[start..], offset).is_ok();
-        if is_read && ChunkId::of(&into[start..]) == *id {
+        if is_read && ChunkId::from_body(&into[start..]) == *id {
             return Ok(());
         }
         into.truncate(start);

@@ -191,7 +191,7 @@ impl PublishState {
             if outcome.is_err() {
                 // It is unknown which folders were compared.
                 changed = ChangedFolders::All;
-                self.changes.rest(retry.next_delay(self.parts.drive.jitter()));
+                self.changes.pause(retry.next_delay(self.parts.drive.jitter()));
                 continue;
             }
             retry.succeeded();
@@ -274,7 +274,7 @@ impl PublishState {
             if began.elapsed() > LASTING {
                 retry.succeeded();
             }
-            self.changes.rest(retry.next_delay(self.parts.drive.jitter()));
+            self.changes.pause(retry.next_delay(self.parts.drive.jitter()));
         }
     }
 

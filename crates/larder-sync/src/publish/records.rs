@@ -157,7 +157,7 @@ pub(super) fn item_of(catalog: &dyn Catalog, node: NodeId) -> Result<Option<(Nod
 }
 
 fn item_key(folder: NodeId, name: &Name) -> Vec<u8> {
-    [b"i", &folder.0.to_be_bytes()[..], &ChunkId::of(name.as_bytes()).0[..HASH_BYTES]].concat()
+    [b"i", &folder.0.to_be_bytes()[..], &ChunkId::from_body(name.as_bytes()).0[..HASH_BYTES]].concat()
 }
 
 fn node_key(node: NodeId) -> Vec<u8> {

@@ -46,7 +46,7 @@ impl WantedItem<'_> {
         if head.size_bytes == 0 {
             return Ok(None);
         }
-        let known = HeldContent::of(drive.catalog(), head)?;
+        let known = HeldContent::read(drive.catalog(), head)?;
         // Several files may have the same content.
         let mut holders = known.map(|known| known.holders).unwrap_or_default();
         holders.retain(|holder| holder.node != node);

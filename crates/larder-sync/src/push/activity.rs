@@ -59,12 +59,12 @@ impl Changes {
         Self { first: now, last: now, entry: 0, waits_since: None, bytes: 0 }
     }
 
-    fn rest(&self) -> Duration {
+    fn quiet_time(&self) -> Duration {
         self.last.duration_since(self.first).min(REST_MAX)
     }
 
     fn is_over(&self, now: Instant) -> bool {
-        now.duration_since(self.last) > self.rest().max(PAUSE)
+        now.duration_since(self.last) > self.quiet_time().max(PAUSE)
     }
 
     fn add(&mut self, entry: &QueuedEntry, now: Instant) {
@@ -84,7 +84,7 @@ impl Changes {
         let since = self.waits_since?;
         let lasted = since.duration_since(self.first).clamp(BUSY_MIN, NEW_MAX);
         let wait = lasted.max(Duration::from_secs(self.bytes / BYTES_PER_S)).min(wait_max);
-        Some((self.last + self.rest()).min(since + wait))
+        Some((self.last + self.quiet_time()).min(since + wait))
     }
 }
 
@@ -159,7 +159,7 @@ impl Activity {
     }
 
     /// Looks at the entries that were added until `now`.
-    fn look(&mut self, outbox: &dyn Outbox, now: Instant) -> Result<()> {
+    fn note_new_entries(&mut self, outbox: &dyn Outbox, now: Instant) -> Result<()> {
         self.now = now;
         let end = outbox.queue_state()?.next;
         while self.next < end {
@@ -190,7 +190,7 @@ impl Activity {
     /// # Errors
     /// Errors from the index.
     pub(super) fn begin(&mut self, outbox: &dyn Outbox, now: Instant, is_urgent: bool) -> Result<()> {
-        self.look(outbox, now)?;
+        self.note_new_entries(outbox, now)?;
         // A caller that waits for an empty outbox also waits for what came after the cut.
         let has_all = |cut: &Cut| cut.left.is_empty() && cut.end.is_none_or(|end| end >= self.next);
         let is_complete = |cut: &Cut| !self.is_rushed || has_all(cut);

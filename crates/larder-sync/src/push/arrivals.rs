@@ -48,7 +48,7 @@ impl Arrivals {
     }
 
     /// Returns when entry `oldest` arrived, or a little earlier, and forgets the entries before it.
-    pub(super) fn of(&mut self, oldest: u64) -> Option<Instant> {
+    pub(super) fn get(&mut self, oldest: u64) -> Option<Instant> {
         while self.times.front().is_some_and(|(next, _)| *next <= oldest) {
             self.times.pop_front();
         }
@@ -66,15 +66,15 @@ mod tests {
         let start = Instant::now();
         let mut arrivals = Arrivals::default();
         let at = |s| start + Duration::from_secs(s);
-        assert_eq!(arrivals.of(0), None);
+        assert_eq!(arrivals.get(0), None);
         arrivals.number(3, at(0));
         arrivals.add(at(5));
         arrivals.add(at(6));
         arrivals.number(5, at(9));
         arrivals.number(5, at(20));
-        assert_eq!((arrivals.of(0), arrivals.of(2)), (Some(at(0)), Some(at(0))), "from before the start");
-        assert_eq!((arrivals.of(3), arrivals.of(4)), (Some(at(5)), Some(at(5))));
-        assert_eq!(arrivals.of(5), None);
+        assert_eq!((arrivals.get(0), arrivals.get(2)), (Some(at(0)), Some(at(0))), "from before the start");
+        assert_eq!((arrivals.get(3), arrivals.get(4)), (Some(at(5)), Some(at(5))));
+        assert_eq!(arrivals.get(5), None);
     }
 
     #[test]
@@ -85,7 +85,7 @@ mod tests {
         (0..10_000).for_each(|s| arrivals.number(s + 1, at(s)));
         assert!(arrivals.times.len() <= TIMES_MAX);
         for oldest in [0, 1000, 5000, 9999] {
-            let off = at(oldest).duration_since(arrivals.of(oldest).expect("the time is known"));
+            let off = at(oldest).duration_since(arrivals.get(oldest).expect("the time is known"));
             assert!(off <= Duration::from_secs(10_000 / 16), "entry {oldest} is off by {off:?}");
         }
     }

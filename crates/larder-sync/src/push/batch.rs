@@ -110,16 +110,16 @@ impl Batch {
         let ahead = self.entries[..new].iter().take(len_max).take_while(fits).count();
         let is_whole = self.is_last && self.entries.len() <= PUSHED_MAX;
         if new > 0 && (ahead < new || !is_whole) {
-            self.keep(ahead);
+            self.truncate(ahead);
         } else if is_whole {
-            self.keep(len_max);
+            self.truncate(len_max);
         } else {
             self.choose(len_max);
         }
     }
 
     /// Keeps the first `len` entries.
-    fn keep(&mut self, len: usize) {
+    fn truncate(&mut self, len: usize) {
         if len < self.entries.len() {
             self.is_last = false;
             self.passed.extend(self.entries.drain(len..).map(|entry| entry.number));
@@ -149,7 +149,7 @@ impl Batch {
             self.entries = first;
             break;
         }
-        self.keep(len_max);
+        self.truncate(len_max);
         self.passed.sort_unstable();
     }
 }

@@ -104,7 +104,7 @@ impl ChunkUpload {
 
     /// Returns the record of a content if this device holds it and the server need not have it.
     fn held(&self, head: &Head) -> Result<Option<HeldContent>> {
-        HeldContent::of(self.drive.catalog(), head)
+        HeldContent::read(self.drive.catalog(), head)
     }
 
     /// Sends the missing data for an entry that the server refused: the chunks `ids`, or the report that this

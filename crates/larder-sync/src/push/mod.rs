@@ -140,7 +140,7 @@ impl Pusher {
         let recovered = uploader.mirror.recovered();
         let (entries, mut state) = self.shared.number_arrivals()?;
         let first = uploader.mirror.queued(0, 1)?.first().map(|entry| entry.number);
-        let oldest = first.and_then(|first| state.arrivals.of(first)).map(|at| at.elapsed());
+        let oldest = first.and_then(|first| state.arrivals.get(first)).map(|at| at.elapsed());
         Ok(PushStatus { entries, oldest, sent_bytes, resolved, conflicts, recovered, ..state.status.clone() })
     }
 
@@ -290,7 +290,7 @@ impl PushTask {
                 }
                 StepOutcome::Failed(error, pause) => {
                     self.note(&error);
-                    self.rest(pause);
+                    self.pause(pause);
                 }
             }
         }
@@ -334,7 +334,7 @@ impl PushTask {
         std::mem::take(&mut state.hurries)
     }
 
-    fn rest(&self, pause: Duration) {
+    fn pause(&self, pause: Duration) {
         let mut state = self.state.lock();
         self.wakeup.wait_while_for(&mut state, |state| !state.ended && !state.hurries, pause);
         state.hurries = false;

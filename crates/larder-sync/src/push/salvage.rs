@@ -256,7 +256,7 @@ impl ChunkUpload {
                             absent.push(wanted[at]);
                             Ok(())
                         }
-                        Some(body) if ChunkId::of(&body) == wanted[at] => found(&wanted[at], body),
+                        Some(body) if ChunkId::from_body(&body) == wanted[at] => found(&wanted[at], body),
                         Some(_) => Err(Error::unavailable("the server sent wrong content for a chunk")),
                     }
                 };

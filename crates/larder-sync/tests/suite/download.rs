@@ -152,7 +152,7 @@ fn long_runs_of_zeros_are_not_received_and_take_no_space() {
 fn a_version_that_is_gone_is_a_conflict() {
     let server = Server::new();
     let mut manifest = Manifest::default();
-    manifest.push(ChunkId::of(b"gone"), 4);
+    manifest.push(ChunkId::from_body(b"gone"), 4);
     let head = head_of(&server, &manifest);
     let file = tempfile::tempfile().expect("the temporary file is created");
     let download = Download::new(&*server, FILE, &head).expect("the list of chunks is read");

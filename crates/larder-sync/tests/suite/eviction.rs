@@ -37,7 +37,7 @@ fn a_write_on_a_full_disk_waits_for_another_job() {
     std::thread::scope(|scope| {
         let (done, is_done) = mpsc::channel();
         let own = &own;
-        scope.spawn(move || done.send(own.put(&own.lease(), &ChunkId::of(b"bytes"), b"bytes")));
+        scope.spawn(move || done.send(own.put(&own.lease(), &ChunkId::from_body(b"bytes"), b"bytes")));
         assert!(is_done.recv_timeout(MOMENT).is_err(), "the writer did not wait");
         trace.heal();
         drop(other_job);

@@ -116,7 +116,7 @@ fn a_file_that_was_there_already_is_reported_once() {
     let server = Server::new();
     let node = server.make(NodeId::ROOT, "a", NodeKind::File);
     let mut manifest = Manifest::default();
-    manifest.push(ChunkId::of(b"a"), 1);
+    manifest.push(ChunkId::from_body(b"a"), 1);
     let head = manifest.to_head(|_, _| Ok(())).expect("it needs no pages");
     let mtime = Timestamp(1);
     let write = Op::SetContent { node, head: head.clone(), mtime, interim: None, base: None };

@@ -46,7 +46,7 @@ pub struct AccountStamp([u8; 32]);
 
 impl AccountStamp {
     /// Returns the stamp of fully authenticated callers.
-    pub(crate) fn of(account: &Account) -> Self {
+    pub(crate) fn from_account(account: &Account) -> Self {
         Self::with(account, account.has_second_factor())
     }
 
@@ -224,7 +224,7 @@ impl Caller {
     pub(crate) fn check_account(&self, account: &Account) -> Result<()> {
         self.must_have_password()?;
         let is_changed = match &self.proof {
-            Proof::Password(stamp) => AccountStamp::of(account) != *stamp,
+            Proof::Password(stamp) => AccountStamp::from_account(account) != *stamp,
             Proof::Session(session) => !session.belongs_to(account),
             Proof::Token(_) | Proof::Operator => false,
         };
@@ -336,7 +336,7 @@ impl Callers {
             let active = account.map(|kept| kept.record).filter(|one| one.state == AccountState::Active);
             Ok(active.map(|account| Identity {
                 server_role: account.server_role,
-                stamp: AccountStamp::of(&account),
+                stamp: AccountStamp::from_account(&account),
             }))
         })
     }

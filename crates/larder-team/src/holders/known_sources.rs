@@ -24,7 +24,7 @@ pub(super) struct SourceDevices {
 
 impl SourceDevices {
     /// Returns the devices of a single transfer; `None` if it is not open, is paused, or has none.
-    fn of(transfer: &Transfer) -> Option<Self> {
+    fn from_transfer(transfer: &Transfer) -> Option<Self> {
         let file = &transfer.file;
         let is_open = matches!(file.state(), TransferState::InProgress | TransferState::Pending);
         let used = file.source().and_then(TransferSource::device).map(str::to_owned);
@@ -70,7 +70,7 @@ impl Holders {
             // The next call reads all of them again.
             *known = ProjectSources::default();
         }
-        known.of(file)
+        known.get(file)
     }
 
     fn renew_sources(&self, known: &mut ProjectSources, project: ProjectNumber) -> Result<()> {
@@ -113,7 +113,7 @@ impl ProjectSources {
             }
         }
         let Some(transfer) = now else { return };
-        let Some(devices) = SourceDevices::of(transfer) else { return };
+        let Some(devices) = SourceDevices::from_transfer(transfer) else { return };
         if self.transfers.len() < KNOWN_MAX {
             self.transfers.insert(key.to_vec(), transfer.node);
             self.files.entry(transfer.node).or_default().insert(key.to_vec(), devices);
@@ -121,7 +121,7 @@ impl ProjectSources {
     }
 
     /// Returns the devices of all known transfers of a file together.
-    fn of(&self, file: NodeId) -> SourceDevices {
+    fn get(&self, file: NodeId) -> SourceDevices {
         let mut all = SourceDevices::default();
         for devices in self.files.get(&file).into_iter().flat_map(HashMap::values) {
             all.used.extend(devices.used.iter().cloned());
@@ -163,7 +163,7 @@ mod tests {
     }
 
     fn is_known(sources: &Mutex<ProjectSources>) -> bool {
-        sources.lock().of(NodeId(7)).used.contains("desk")
+        sources.lock().get(NodeId(7)).used.contains("desk")
     }
 
     #[test]

@@ -179,7 +179,7 @@ impl ChunkSource for HolderChunks {
 
 /// Returns true if `body` is chunk `id`.
 fn is_chunk(body: Option<&Bytes>, id: &ChunkId) -> bool {
-    body.is_some_and(|body| ChunkId::of(body) == *id)
+    body.is_some_and(|body| ChunkId::from_body(body) == *id)
 }
 
 /// Fetches a chunk that the first device lacks from another one, which then becomes the first. Returns `None`

@@ -48,7 +48,7 @@ impl ConfirmedIdentity {
 
     /// Returns the user of `account`, who has logged in with this identity.
     fn caller(&self, account: &Account) -> Caller {
-        let proof = Proof::Password(AccountStamp::of(account));
+        let proof = Proof::Password(AccountStamp::from_account(account));
         Caller { proof, client: self.client.clone(), ..Caller::with_password(account) }
     }
 }
@@ -94,7 +94,7 @@ impl LogIns {
             by.check_account(&account.record)?;
             match self.user_with(identity)? {
                 None => self.add_identity(by, account, identity),
-                Some(other) if other.record.name == by.user => self.records.settle(),
+                Some(other) if other.record.name == by.user => self.records.wait_durable(),
                 Some(_) => Err(is_taken()),
             }
         })

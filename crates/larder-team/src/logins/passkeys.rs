@@ -117,7 +117,7 @@ impl LogIns {
             let Versioned { version, record: account } = self.records.user(&by.user)?;
             by.check_account(&account)?;
             if account.needs_passkey == is_needed {
-                return self.records.settle();
+                return self.records.wait_durable();
             }
             if is_needed && account.passkeys.is_empty() {
                 return Err(Error::denied("there is no passkey: add one first"));
@@ -150,7 +150,7 @@ impl LogIns {
             }
             self.records.commit(changes).map(|()| (account, passkey.id))
         })?;
-        let proof = Proof::Password(AccountStamp::of(&account));
+        let proof = Proof::Password(AccountStamp::from_account(&account));
         let by = Caller { proof, client, ..Caller::with_password(&account) };
         self.open_session(&by, &SessionStart { passkey: Some(id), ..SessionStart::default() })
     }

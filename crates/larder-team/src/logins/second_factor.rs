@@ -70,7 +70,7 @@ impl LogIns {
                 return Ok(None);
             }
             self.records.commit(changes)?;
-            Ok(Some(Caller { proof: Proof::Password(AccountStamp::of(account)), ..caller.clone() }))
+            Ok(Some(Caller { proof: Proof::Password(AccountStamp::from_account(account)), ..caller.clone() }))
         })
     }
 
@@ -138,7 +138,7 @@ impl LogIns {
             let Versioned { version, record: account } = self.records.user(&by.user)?;
             by.check_account(&account)?;
             if account.second_factor.is_none() {
-                return self.records.settle();
+                return self.records.wait_durable();
             }
             let mut changes = RecordChanges::default();
             changes.put(&Account { second_factor: None, ..account }, Precondition::Version(version));

@@ -153,7 +153,7 @@ pub struct RunOutcome {
 impl RunOutcome {
     /// Returns the statistics of a command, from its answer in JSON: the numbers in it, and the lengths of
     /// its lists.
-    pub fn of(answer: &Value) -> Self {
+    pub fn from_answer(answer: &Value) -> Self {
         let amount = |value: &Value| value.as_u64().or_else(|| Some(value.as_array()?.len() as u64));
         let fields = answer.as_object().into_iter().flatten();
         let counts = fields.filter_map(|(name, value)| Some((name.clone(), amount(value)?))).collect();
@@ -260,8 +260,8 @@ mod tests {
     fn an_answer_becomes_its_numbers_and_the_lengths_of_its_lists() {
         let answer = json!({ "sent": 3, "damaged": ["a", "b"], "path": "x", "recounted": null });
         let expected = [("damaged", 2), ("sent", 3)].map(|(name, amount)| (name.to_owned(), amount));
-        assert_eq!(RunOutcome::of(&answer).counts, BTreeMap::from(expected));
-        assert_eq!(RunOutcome::of(&json!([1, 2])), RunOutcome::default());
+        assert_eq!(RunOutcome::from_answer(&answer).counts, BTreeMap::from(expected));
+        assert_eq!(RunOutcome::from_answer(&json!([1, 2])), RunOutcome::default());
     }
 
     #[test]

@@ -9,7 +9,7 @@ impl Records {
     ///
     /// # Errors
     /// Errors of the disk.
-    pub(crate) fn settle(&self) -> Result<()> {
+    pub(crate) fn wait_durable(&self) -> Result<()> {
         self.home.chunks().sync()
     }
 

@@ -156,7 +156,7 @@ impl Schedules {
         retry(|| {
             let Versioned { version, record: schedule } = self.schedule(by, id)?;
             if schedule.is_enabled == is_enabled {
-                return self.records.settle().map(|()| schedule);
+                return self.records.wait_durable().map(|()| schedule);
             }
             let event = if is_enabled { "schedule-enabled" } else { "schedule-disabled" };
             let mut changes = RecordChanges::default();

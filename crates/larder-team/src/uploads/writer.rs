@@ -114,7 +114,7 @@ impl PieceWriter {
     /// # Errors
     /// `Invalid` if an equal piece is too short; `Conflict` if another request sends the same piece, or has
     /// sent it; errors of [`Uploads::status`].
-    pub fn keep(self) -> Result<UploadStatus> {
+    pub fn store(self) -> Result<UploadStatus> {
         let Self { turn, by, id, max_bytes, is_exact, written_bytes, content } = self;
         turn.check()?;
         if is_exact && written_bytes != max_bytes {

@@ -14,7 +14,7 @@ fn device(team: &Team, by: &Caller) -> Caller {
 
 /// Reports that a device has a file of a project.
 fn hold(team: &Team, device: &Caller, project: &Project) -> Result<()> {
-    let extents = vec![Extent { id: ChunkId::of(b"hello"), len_bytes: 5 }];
+    let extents = vec![Extent { id: ChunkId::from_body(b"hello"), len_bytes: 5 }];
     let head = Head { size_bytes: 5, allocated_bytes: 5, depth: 0, extents };
     let file = HeldFile { node: NodeId(1 << 40), head, hash: None };
     team.drives().hold(device, project.number, &[file], KeepHeld::Never)

@@ -50,7 +50,7 @@ fn concatenate(team: &Team, by: &Caller, new: &NewUpload, parts: &[String]) -> R
 fn send(team: &Team, by: &Caller, id: &str, offset: usize, bytes: &[u8]) -> Result<UploadStatus> {
     let mut piece = team.uploads().begin_piece(by, id, offset as u64)?;
     bytes.chunks(PIECE / 3).try_for_each(|part| piece.write(part))?;
-    piece.keep()
+    piece.store()
 }
 
 /// Sends the equal piece with this number.
@@ -200,9 +200,9 @@ fn a_new_request_for_a_piece_stops_the_older_one() {
     older.write(b"hel").expect("no other request");
     let mut newer = team.uploads().begin_piece(&ann, &id, 0).expect("the piece begins");
     assert_eq!(refusal(older.write(b"lo")), ErrorKind::Conflict);
-    assert_eq!(refusal(older.keep()), ErrorKind::Conflict);
+    assert_eq!(refusal(older.store()), ErrorKind::Conflict);
     newer.write(b"hello").expect("it is the newest");
-    assert!(newer.keep().expect("it is the newest").is_complete());
+    assert!(newer.store().expect("it is the newest").is_complete());
 }
 
 #[test]

@@ -296,7 +296,7 @@ impl Origin for Server {
 
     fn send(&self, bodies: &[bytes::Bytes]) -> Result<()> {
         self.check(Request::Chunks)?;
-        self.disowned.lock().retain(|id| bodies.iter().all(|body| ChunkId::of(body) != *id));
+        self.disowned.lock().retain(|id| bodies.iter().all(|body| ChunkId::from_body(body) != *id));
         if self.is_storing.load(Ordering::Relaxed) {
             for body in bodies {
                 self.chunks.add(body.clone());

@@ -79,7 +79,7 @@ impl ConflictsArgs {
             return Ok(ExitCode::SUCCESS);
         };
         let answer = if let Some((pair, path)) = synced {
-            value(&pair.settle(&path, keep)?)
+            value(&pair.resolve_conflict(&path, keep)?)
         } else {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
             let answer = progress::ask(&store, ControlRequest::Conflicts { path, keep: Some(keep) })?;
@@ -94,7 +94,7 @@ impl ConflictsArgs {
     fn list(&self, context: &CliContext, pairs: &[SyncPair]) -> Result<Value> {
         let folders = context.resolve_all_on_device(self.path.as_deref());
         let has_mount = match folders.as_deref() {
-            Ok([(store, _)]) => RemoteAddress::of(&store.data)?.is_some(),
+            Ok([(store, _)]) => RemoteAddress::read(&store.data)?.is_some(),
             Ok(_) => true,
             Err(error) => error.kind() != ErrorKind::NotFound,
         };

@@ -68,7 +68,7 @@ fn folders_in_use(context: &CliContext, url: &str) -> Result<Vec<PathBuf>> {
         remotes.extend(publication::running_in(data).map(|dir| (data.clone(), dir)));
     }
     let is_there = |data: &Path| {
-        let address = RemoteAddress::of(data).ok().flatten();
+        let address = RemoteAddress::read(data).ok().flatten();
         address.is_some_and(|address| address.server == url)
     };
     let remotes = remotes.into_iter().filter(|(data, _)| is_there(data)).map(|(_, dir)| dir);

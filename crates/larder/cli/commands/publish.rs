@@ -90,7 +90,7 @@ impl PublishArgs {
             return Err(Error::conflict(what).advise("end that `larder publish` to change its options"));
         }
         publication::note(&data, &dir)?;
-        let login = ChunkId::of(token.as_bytes());
+        let login = ChunkId::from_body(token.as_bytes());
         let max_delete = MaxDelete { percent: self.max_delete };
         let keep = self.keep_at_server.into();
         // With its own data directory, each change would be followed by another one.

@@ -42,7 +42,7 @@ impl ServeArgs {
 pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountPlan>) -> Result<ExitCode> {
     let http = Some(context.config.server(options)?);
     let store = context.store()?;
-    if RemoteAddress::of(&store.data)?.is_some() {
+    if RemoteAddress::read(&store.data)?.is_some() {
         return Err(Error::invalid(format!(
             "{} mirrors a server's project: use `larder mount` for it, or choose a drive to serve \
              with --data DIR",

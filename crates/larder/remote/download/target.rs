@@ -76,7 +76,7 @@ fn part_name(name: &OsStr) -> OsString {
     if own.len() <= NAME_MAX_BYTES {
         return own;
     }
-    hidden(ChunkId::of(name.as_bytes()).to_string().as_bytes())
+    hidden(ChunkId::from_body(name.as_bytes()).to_string().as_bytes())
 }
 
 #[cfg(test)]

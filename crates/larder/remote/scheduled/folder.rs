@@ -100,7 +100,7 @@ impl ScheduledFolder {
     }
 
     /// Returns the entry that allows it, as a schedule of `server`.
-    fn of(&self, server: &str) -> AllowedFolders {
+    fn to_allowed(&self, server: &str) -> AllowedFolders {
         let Self { schedule_id, folders, .. } = self;
         AllowedFolders { server: server.to_owned(), schedule: schedule_id.clone(), folders: folders.clone() }
     }
@@ -123,7 +123,7 @@ pub fn forbid(server: &str, schedule: &ScheduledFolder) -> Result<()> {
 }
 
 fn change(server: &str, schedule: &ScheduledFolder, is_allowed: bool) -> Result<()> {
-    let new = schedule.of(server);
+    let new = schedule.to_allowed(server);
     let mut all = all_allowed()?;
     if all.contains(&new) == is_allowed {
         return Ok(());
@@ -140,7 +140,7 @@ fn change(server: &str, schedule: &ScheduledFolder, is_allowed: bool) -> Result<
 /// # Errors
 /// Errors of [`allow`].
 pub fn is_allowed(server: &str, schedule: &ScheduledFolder) -> Result<bool> {
-    Ok(all_allowed()?.contains(&schedule.of(server)))
+    Ok(all_allowed()?.contains(&schedule.to_allowed(server)))
 }
 
 fn all_allowed() -> Result<Vec<AllowedFolders>> {

@@ -87,7 +87,7 @@ impl DeviceSchedules {
     }
 
     /// Checks the present runs, and starts the ones that are due. Returns when to call it again.
-    pub fn look(&mut self) -> Duration {
+    pub fn poll(&mut self) -> Duration {
         let running = std::mem::take(&mut self.running);
         self.running = running.into_iter().filter_map(|running| self.attend(running)).collect();
         for _ in 0..RUNS_MAX {

@@ -148,7 +148,7 @@ impl SyncProcess {
 /// Adds the content of a line of the output: the results of a run, or an error.
 fn add(done: &mut RunOutcome, answer: &Value) {
     let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
-    let mut counts = RunOutcome::of(answer).counts;
+    let mut counts = RunOutcome::from_answer(answer).counts;
     if answer["failed"].is_object() {
         // While the process goes on, a file may wait. At its end, that is a failure.
         done.error =

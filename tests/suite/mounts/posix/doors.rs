@@ -84,7 +84,7 @@ fn changes_at_the_start_of_a_mount_are_seen() {
             drop(starting);
             let mount = mount.expect("the drive is mounted");
             let made = changes.join().expect("no panic");
-            assert!(mount.settle(Duration::from_secs(60)), "the kernel does not take notifications");
+            assert!(mount.wait_notified(Duration::from_secs(60)), "the kernel does not take notifications");
             let hidden: Vec<_> = made.iter().filter(|text| !point.join(text).exists()).collect();
             assert!(hidden.is_empty(), "round {round}: {hidden:?} of {}", made.len());
             mount.unmount().expect("nothing was written");

@@ -120,7 +120,7 @@ fn a_file_that_is_edited_while_it_is_hashed_is_hashed_again() {
         sharing.film[at..][..EDIT.len()].copy_from_slice(EDIT);
     }
     signal(publisher.id(), libc::SIGCONT);
-    let hash = ChunkId::of(&sharing.film).to_string();
+    let hash = ChunkId::from_body(&sharing.film).to_string();
     assert!(soon(|| sharing.described()["hash"] == hash), "{}", sharing.described());
     assert_eq!(read_bytes() - before_bytes, FILM_BYTES as u64, "a mixed content counted as read");
     assert!(sharing.read(FILM) == sharing.film);

@@ -129,7 +129,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     if !folder.is_folder() {
         return Err(Error::new(ErrorKind::NotADirectory, format!("{path} is not a folder")).into());
     }
-    let section = Section::of(call, &format!("{} {by:?} {is_descending}", folder.id))?;
+    let section = Section::from_call(call, &format!("{} {by:?} {is_descending}", folder.id))?;
     let section = section.at_most(most);
     let start = match (section.after(), offset, &from) {
         (None, None, None) => ListStart::First,
@@ -189,7 +189,8 @@ impl WholeList {
         if order.is_descending {
             all.reverse();
         }
-        let section = Section::of(call, &format!("{folder} {at:?} {only_folders} {order:?}"))?.at_most(most);
+        let section =
+            Section::from_call(call, &format!("{folder} {at:?} {only_folders} {order:?}"))?.at_most(most);
         let is_before = |entry: &DirEntry, name: &Name| (entry.name < *name) != order.is_descending;
         let place = match (section.after(), offset, from) {
             (None, place, None) => place.unwrap_or_default(),

@@ -64,7 +64,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn of(call: &ApiCall) -> Result<Self, Failure> {
+    fn from_call(call: &ApiCall) -> Result<Self, Failure> {
         let query = call.query()?;
         let kind = query.text("kind")?;
         if kind.as_ref().is_some_and(|kind| !KINDS.contains(&kind.as_str())) {
@@ -102,7 +102,7 @@ fn kind_of(node: &Node, name: Option<&Name>) -> Option<&'static str> {
 pub(crate) fn search(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let text = call.named("q")?;
-    let filter = Filter::of(call)?;
+    let filter = Filter::from_call(call)?;
     let limit = call.query()?.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
     let projects: Vec<String> = match call.query()?.filled("project")? {
         Some(project) => vec![project],
@@ -208,7 +208,8 @@ pub(crate) fn starred(call: &ApiCall) -> Outcome {
             Ok(RecordPage { items, next })
         })
     };
-    Section::of(call, "")?.fill(read, |(project, entry)| Ok(PlacedEntry { project: project.id, entry }))
+    Section::from_call(call, "")?
+        .fill(read, |(project, entry)| Ok(PlacedEntry { project: project.id, entry }))
 }
 
 /// Marks a file or folder with a star, or removes the mark.

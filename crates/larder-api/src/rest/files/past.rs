@@ -54,7 +54,8 @@ pub(crate) struct FolderMoment {
 /// # Errors
 /// `Invalid` for an unknown parameter, and for a wrong value. The REST API explains them.
 pub fn requested_state(uri: &Uri) -> Result<Option<RestorePoint>> {
-    let query = Query::of(uri).and_then(|query| rest::check_query("GET", uri.path(), &query).map(|()| query));
+    let query =
+        Query::from_uri(uri).and_then(|query| rest::check_query("GET", uri.path(), &query).map(|()| query));
     Ok(query.and_then(|query| chosen(&query))?)
 }
 

@@ -21,7 +21,7 @@ pub(crate) fn find(call: &ApiCall) -> Outcome {
     };
     let describer = FileDescriber::new(&call.team, &entered, call.by()?);
     let shown = |found: FoundEntry| describer.entry(&found.path, &found.node);
-    Section::of(call, &text)?.in_one_read().fill(read, shown)
+    Section::from_call(call, &text)?.in_one_read().fill(read, shown)
 }
 
 /// Encodes where a page ends: the folder, big endian, and the name.

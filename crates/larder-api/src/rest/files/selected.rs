@@ -121,7 +121,7 @@ fn list_all(call: &ApiCall, query: &Query<'_>) -> Outcome {
     let shown = |found: FoundDeletion| describer.file(&found.path, &found.entry, found.by);
     // Paths below the folder may be longer than its own.
     let most = PAGE_TEXT_BYTES / (text.len() + 2 * ENTRY_BYTES);
-    Section::of(call, &format!("{filter:?}"))?.at_most(most).in_one_read().fill(read, shown)
+    Section::from_call(call, &format!("{filter:?}"))?.at_most(most).in_one_read().fill(read, shown)
 }
 
 /// Restores many deleted files at once.

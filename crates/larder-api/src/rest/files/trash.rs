@@ -89,7 +89,7 @@ impl<'a> DeletionDescriber<'a> {
             id: self.sealer.seal(&self.context, &encoded(gone)),
             path: path_text(path),
             name: gone.name.to_text().into_owned(),
-            kind: FileType::of(node.kind),
+            kind: FileType::from_kind(node.kind),
             size: node.size_bytes(),
             items: self.drive.deleted_members(node)?,
             modified_at: time::rfc3339(node.mtime),
@@ -115,7 +115,7 @@ pub(super) fn list(call: &ApiCall) -> Outcome {
         let by = entered.drive.author_at(entry.gone.at)?;
         describer.file(&path.join(entry.gone.name.clone()), &entry, by)
     };
-    Section::of(call, &text)?.at_most(PAGE_TEXT_BYTES / (text.len() + ENTRY_BYTES)).fill(read, shown)
+    Section::from_call(call, &text)?.at_most(PAGE_TEXT_BYTES / (text.len() + ENTRY_BYTES)).fill(read, shown)
 }
 
 /// Restores a deleted file or folder, to its folder or to the path in the query.

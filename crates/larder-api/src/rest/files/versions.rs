@@ -95,7 +95,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let shown = |(state, now_at): (VersionEntry, Option<String>)| {
         Ok(FileVersion {
             number: state.number,
-            kind: FileType::of(state.node.kind),
+            kind: FileType::from_kind(state.node.kind),
             size: state.node.size_bytes(),
             modified_at: time::rfc3339(state.node.mtime),
             since: time::rfc3339(state.since),
@@ -105,7 +105,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
             by: entered.drive.author_at(state.since)?.into(),
         })
     };
-    Section::of(call, &text)?.in_one_read().fill(read, shown)
+    Section::from_call(call, &text)?.in_one_read().fill(read, shown)
 }
 
 /// Brings back an earlier state. The replaced state becomes an earlier one.

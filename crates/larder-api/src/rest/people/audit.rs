@@ -79,7 +79,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     // The start of the list changes nothing about its order.
     let listed = format!("{}\n{}", id.unwrap_or_default(), actor.as_deref().unwrap_or_default());
     let filter = AuditFilter { project, actor, since };
-    Section::of(call, &listed)?
+    Section::from_call(call, &listed)?
         .fill(|after, limit| team.audit().list(by, &filter, after, limit), |entry| shown(team, entry))
 }
 

@@ -71,6 +71,6 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         let Token { id, name, user, made, .. } = device;
         Ok(DeviceEntry { current: own == Some(id.as_str()), id, name, user, made: time::rfc3339(made) })
     };
-    Section::of(call, user.unwrap_or_default())?
+    Section::from_call(call, user.unwrap_or_default())?
         .fill(|after, limit| call.team.tokens().devices(user, after, limit), shown)
 }

@@ -51,7 +51,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         Ok(LinkedLogIn { id, issuer, label, made: time::rfc3339(made) })
     };
     let key = |linked: &LinkedIdentity| key_by_time(linked.made, &linked.id);
-    Section::of(call, "")?.fill_from(own, key, shown)
+    Section::from_call(call, "")?.fill_from(own, key, shown)
 }
 
 /// Unlinks an identity from the caller's user.

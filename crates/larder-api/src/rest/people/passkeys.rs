@@ -137,7 +137,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
 pub(crate) fn list(call: &ApiCall) -> Outcome {
     let own = call.team.logins().passkeys(call.by()?)?;
     let key = |passkey: &Passkey| key_by_time(passkey.made, &passkey.id);
-    Section::of(call, "")?.fill_from(own, key, |passkey| Ok(PasskeyEntry::from(passkey)))
+    Section::from_call(call, "")?.fill_from(own, key, |passkey| Ok(PasskeyEntry::from(passkey)))
 }
 
 /// Renames a passkey.

@@ -104,7 +104,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         })
     };
     let key = |listed: &ListedSession| key_by_time(listed.session.made, &listed.session.id);
-    Section::of(call, "")?.fill_from(call.team.logins().sessions(by)?, key, shown)
+    Section::from_call(call, "")?.fill_from(call.team.logins().sessions(by)?, key, shown)
 }
 
 /// Ends a session of the caller's user.

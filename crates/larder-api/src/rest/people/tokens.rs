@@ -110,7 +110,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         None => Some(&by.user),
     };
     let user = user.map(String::as_str);
-    Section::of(call, user.unwrap_or_default())?
+    Section::from_call(call, user.unwrap_or_default())?
         .fill(|after, limit| team.tokens().list(user, after, limit), |token| shown(team, &token))
 }
 

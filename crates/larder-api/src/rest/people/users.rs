@@ -217,7 +217,7 @@ pub(crate) fn set_password(call: &ApiCall) -> Outcome {
 /// Lists the users by name.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
     let team = &call.team;
-    Section::of(call, "")?
+    Section::from_call(call, "")?
         .fill(|after, limit| team.accounts().list(after, limit), |account| shown(team, account))
 }
 
@@ -225,7 +225,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
 pub(crate) fn people(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let start = call.named("q")?;
-    Section::of(call, &start)?.fill(
+    Section::from_call(call, &start)?.fill(
         |after, limit| call.team.accounts().people(by, &start, after, limit),
         |name| Ok(Person { name }),
     )

@@ -99,7 +99,7 @@ pub(crate) struct Membership {
 pub(crate) fn list(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let project = call.param("project");
-    Section::of(call, "")?
+    Section::from_call(call, "")?
         .fill(|after, limit| call.team.invites().list(by, project, after, limit), |invite| Ok(shown(&invite)))
 }
 

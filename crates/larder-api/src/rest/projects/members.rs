@@ -54,7 +54,7 @@ pub(crate) struct NewOwner {
 pub(crate) fn list(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let project = call.param("project");
-    Section::of(call, "")?
+    Section::from_call(call, "")?
         .fill(|after, limit| call.team.members().list(by, project, after, limit), |member| Ok(shown(&member)))
 }
 

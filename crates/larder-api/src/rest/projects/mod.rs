@@ -96,7 +96,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let is_deleted = call.query()?.flag("deleted")?;
     let filter = if is_deleted { "deleted" } else { "" };
-    Section::of(call, filter)?
+    Section::from_call(call, filter)?
         .fill(|after, limit| team.projects().list(by, is_deleted, after, limit), |listed| Ok(shown(listed)))
 }
 

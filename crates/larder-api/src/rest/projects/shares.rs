@@ -108,7 +108,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let project = call.param("project");
     // A read ends early if the present paths are long.
-    Section::of(call, "")?.in_one_read().fill(
+    Section::from_call(call, "")?.in_one_read().fill(
         |after, limit| call.team.shares().list(by, project, after, limit),
         |listed| Ok(shown(&call.team, &listed)),
     )
@@ -117,7 +117,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
 /// Lists the share links that the caller has made, in all projects.
 pub(crate) fn list_own(call: &ApiCall) -> Outcome {
     let by = call.by()?;
-    Section::of(call, "")?.in_one_read().fill(
+    Section::from_call(call, "")?.in_one_read().fill(
         |after, limit| call.team.shares().list_own(by, after, limit),
         |listed| Ok(shown(&call.team, &listed)),
     )

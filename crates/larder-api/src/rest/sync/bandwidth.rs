@@ -85,7 +85,7 @@ pub(crate) fn forget_gone(call: &ApiCall) {
 
 fn answer(call: &ApiCall, new: Option<UserLimits>) -> Outcome {
     let limits = limiter(call)?.limits(call.by()?, None, new)?;
-    Ok(Reply::ok(&BandwidthLimits::of(&limits)))
+    Ok(Reply::ok(&BandwidthLimits::from_limits(&limits)))
 }
 
 /// Returns what enforces the limits.
@@ -148,7 +148,7 @@ impl NewBandwidthLimits {
 }
 
 impl BandwidthLimits {
-    fn of(limits: &UserLimits) -> Self {
+    fn from_limits(limits: &UserLimits) -> Self {
         let UserLimits { up, down } = limits;
         let speed = |limit: &Timetable| limit.enabled().lowest().map(Rate::bytes_per_s);
         let set = [up.enabled(), down.enabled()];

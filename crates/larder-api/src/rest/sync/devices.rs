@@ -97,7 +97,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         return Err(Error::denied("only admins list the devices of others").into());
     }
     let user = if by.manages_all_tokens() { named.as_deref() } else { Some(by.user.as_str()) };
-    Section::of(call, user.unwrap_or_default())?
+    Section::from_call(call, user.unwrap_or_default())?
         .fill(|after, limit| call.team.tokens().devices(user, after, limit), |device| shown(call, by, device))
 }
 

@@ -89,7 +89,7 @@ pub(crate) struct PlacedFolder {
 pub(crate) fn list(call: &ApiCall) -> Outcome {
     let project = call.query()?.filled("project")?;
     let (device, entered) = device_in(call, call.param("id"), project.as_deref())?;
-    Ok(Reply::ok(&shown(&device, &rules::of(&entered.drive, &device.id)?)?))
+    Ok(Reply::ok(&shown(&device, &rules::read(&entered.drive, &device.id)?)?))
 }
 
 /// Sets the placement of a folder.
@@ -100,7 +100,7 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let writer = RuleAuthor { user: &by.user, on: by.token().map_or("", |own| &own.name) };
     let ruled = retry(|| {
-        let ruled = rules::of(&entered.drive, &device.id)?;
+        let ruled = rules::read(&entered.drive, &device.id)?;
         let text = with_placement(&ruled.text, &path, placement.into())?;
         if text == ruled.text {
             return Ok(ruled);
@@ -116,7 +116,7 @@ pub(crate) fn folders(call: &ApiCall) -> Outcome {
     let text = query.text("path")?.unwrap_or_default();
     let path = path_in_text("path", &text)?;
     let (device, entered) = device_in(call, call.param("id"), query.filled("project")?.as_deref())?;
-    let rules = rules::of(&entered.drive, &device.id)?.text.parse::<Rules>()?.within(&path);
+    let rules = rules::read(&entered.drive, &device.id)?.text.parse::<Rules>()?.within(&path);
     // A device that asks sees only what its own rules show, as everywhere else.
     let drive = enter_project(&call.team, call.by()?, &entered.id, ProjectAction::Read)?.drive;
     let folder = drive.resolve(&path)?.id;
@@ -126,7 +126,7 @@ pub(crate) fn folders(call: &ApiCall) -> Outcome {
     let countable = Cell::new(COUNTED_MAX);
     let shown = |DirEntry { name, node }: DirEntry| {
         // A large folder leaves some for those after it.
-        let size = FolderSize::of(&drive, node.id, countable.get() / 2)?;
+        let size = FolderSize::measure(&drive, node.id, countable.get() / 2)?;
         countable.set(countable.get() - size.entries);
         Ok(PlacedFolder {
             id: node.id.to_string(),
@@ -138,7 +138,7 @@ pub(crate) fn folders(call: &ApiCall) -> Outcome {
         })
     };
     let key = |entry: &DirEntry| format!("{}/{}", Name::to_string_lossy(&entry.name), entry.node.id);
-    Section::of(call, &format!("{} {folder}", entered.id))?
+    Section::from_call(call, &format!("{} {folder}", entered.id))?
         .at_most(PAGE_TEXT_BYTES / (text.len() + FOLDER_BYTES))
         .fill_from(found, key, shown)
 }
@@ -155,7 +155,7 @@ struct FolderSize {
 
 impl FolderSize {
     /// Adds up the files among at most `most` entries.
-    fn of(drive: &Drive, top: NodeId, most: usize) -> Result<Self> {
+    fn measure(drive: &Drive, top: NodeId, most: usize) -> Result<Self> {
         let mut size = Self::default();
         let mut folders = vec![top];
         while let Some(folder) = folders.pop() {

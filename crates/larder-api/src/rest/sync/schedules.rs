@@ -177,7 +177,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     by.must_open_all_projects()?;
     let filter = if of_server { "server" } else { "" };
-    Section::of(call, filter)?.fill(
+    Section::from_call(call, filter)?.fill(
         |after, limit| call.team.schedules().list(by, of_server, after, limit),
         |schedule| Ok(shown(&schedule)),
     )

@@ -66,7 +66,7 @@ fn included() -> bool {
 pub(crate) fn list(call: &ApiCall) -> Outcome {
     let project = call.query()?.filled("project")?;
     let (device, entered) = device_in(call, call.param("id"), project.as_deref())?;
-    let ruled = rules::of(&entered.drive, &device.id)?;
+    let ruled = rules::read(&entered.drive, &device.id)?;
     Ok(Reply::ok(&shown(&device, &ruled, &[])?))
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn configure(call: &ApiCall) -> Outcome {
     let by = call.by()?;
     let writer = RuleAuthor { user: &by.user, on: by.token().map_or("", |own| &own.name) };
     let (ruled, removed) = retry(|| {
-        let ruled = rules::of(&entered.drive, &device.id)?;
+        let ruled = rules::read(&entered.drive, &device.id)?;
         let change = with_folders(&ruled.text, &folders)?;
         if change.text == ruled.text {
             return Ok((ruled, change.removed));

@@ -111,7 +111,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     let entered = files::enter(call, ProjectAction::Read)?;
     let filter = TransferFilter { project: &entered, state };
     let by = call.by()?;
-    Section::of(call, status.as_deref().unwrap_or_default())?.at_most(LONG_ENTRIES_MAX).fill(
+    Section::from_call(call, status.as_deref().unwrap_or_default())?.at_most(LONG_ENTRIES_MAX).fill(
         |after, limit| call.team.transfers().list(by, &filter, after, limit),
         |status| Ok(shown(status)),
     )
@@ -126,7 +126,7 @@ pub(crate) fn one(call: &ApiCall) -> Outcome {
 /// Lists the events of a transfer.
 pub(crate) fn events(call: &ApiCall) -> Outcome {
     let entered = files::enter(call, ProjectAction::Read)?;
-    let section = Section::of(call, "")?;
+    let section = Section::from_call(call, "")?;
     let TransferStatus { transfer, .. } =
         call.team.transfers().status(call.by()?, &entered, call.param("id"))?;
     section.fill(

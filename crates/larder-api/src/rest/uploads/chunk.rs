@@ -95,9 +95,9 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     let stored = lane.change(move || {
         let wrong = || Error::invalid("the chunk arrived with another hash").advise("send the chunk again");
         let piece = arrived.written().and_then(|piece| piece.verified(hash.as_deref()).ok_or_else(wrong));
-        piece.and_then(PieceWriter::keep).map_err(not_stored)?;
+        piece.and_then(PieceWriter::store).map_err(not_stored)?;
         let status = call.team.uploads().finish(call.by()?, &id)?;
-        Ok::<_, Failure>(UploadProgress::of(&status))
+        Ok::<_, Failure>(UploadProgress::from_status(&status))
     });
     let progress = stored.await?;
     Ok(Reply::ok(&ReceivedChunk { chunk_number: number, progress }).into_response())

@@ -208,7 +208,7 @@ pub(crate) fn start(call: &ApiCall) -> Outcome {
 /// Returns the progress of an upload.
 pub(crate) fn progress(call: &ApiCall) -> Outcome {
     let status = call.team.uploads().status(call.by()?, call.param("id"))?;
-    Ok(Reply::ok(&UploadProgress::of(&status)))
+    Ok(Reply::ok(&UploadProgress::from_status(&status)))
 }
 
 /// Renews an upload, and returns the missing chunks. If there are none, publishes the file, which another
@@ -227,7 +227,7 @@ pub(crate) fn resume(call: &ApiCall) -> Outcome {
     let missing = team.uploads().missing(&status.upload, RANGES_MAX)?;
     let missing_ranges: Vec<ChunkRange> =
         missing.into_iter().map(|range| chunks_of(range, status.upload.piece_bytes)).collect();
-    let progress = UploadProgress::of(&status);
+    let progress = UploadProgress::from_status(&status);
     let resume_from_chunk = missing_ranges.first().map_or(progress.total_chunks, |range| range.first);
     Ok(Reply::ok(&ResumedUpload { resume_from_chunk, missing_ranges, progress }))
 }
@@ -241,7 +241,7 @@ pub(crate) fn cancel(call: &ApiCall) -> Outcome {
 impl UploadProgress {
     /// Describes an upload. Nothing of it changes once the file is published, because a client may repeat its
     /// last chunk.
-    fn of(status: &UploadStatus) -> Self {
+    fn from_status(status: &UploadStatus) -> Self {
         let Upload { path, hash, size_bytes, until, is_part, .. } = &status.upload;
         let published = status.published();
         let file = published.filter(|_| !is_part).map(|file| PublishedFile {

@@ -59,7 +59,7 @@ impl Api {
             let arrived = intake.end().await?;
             let keep = move || {
                 let piece = arrived.written()?.verified(None);
-                piece.ok_or_else(|| Error::internal("a piece without a hash has no wrong one"))?.keep()
+                piece.ok_or_else(|| Error::internal("a piece without a hash has no wrong one"))?.store()
             };
             lane.change(keep).await
         })

@@ -46,7 +46,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
             expires_at: time::rfc3339(upload.until),
         })
     };
-    Section::of(call, "")?
+    Section::from_call(call, "")?
         .at_most(LONG_ENTRIES_MAX)
         .fill(|after, limit| team.uploads().list_open(by, after, limit), shown)
 }

@@ -38,7 +38,7 @@ fn copy(owner: &Owner, id: u64, head: Head) -> OutboxStep {
 /// Stores a chunk that a member has sent.
 fn store(world: &World, body: &[u8]) {
     let chunks = world.drive.chunks();
-    chunks.put(&chunks.lease(), &ChunkId::of(body), body).expect("the chunk is stored");
+    chunks.put(&chunks.lease(), &ChunkId::from_body(body), body).expect("the chunk is stored");
 }
 
 /// Pushes steps as the entry `op` of a member. Returns true if the server accepts it.

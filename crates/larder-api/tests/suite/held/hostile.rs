@@ -139,7 +139,7 @@ fn a_content_with_a_wrong_description_is_not_read() {
     let length = owner.body.len() as u64;
     // The chunk is shorter, or longer, or not the list of chunks that it should be.
     for (len_bytes, depth) in [(length + 1, 0), (length - 1, 0), (length, 1)] {
-        let extents = vec![Extent { id: ChunkId::of(&owner.body), len_bytes }];
+        let extents = vec![Extent { id: ChunkId::from_body(&owner.body), len_bytes }];
         let head = Head { size_bytes: len_bytes, allocated_bytes: len_bytes, depth, extents };
         let id = world.drive.catalog().new_id().expect("an id is reserved");
         assert_eq!(hold(&world, &owner.device, id, &head, KeepHeld::Never).status, 204);

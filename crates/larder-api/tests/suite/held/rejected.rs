@@ -33,7 +33,7 @@ impl Film {
     }
 
     fn publish(&self, world: &World, device: &str) {
-        let hash = Some(ChunkId::of(&self.chunks.concat()));
+        let hash = Some(ChunkId::from_body(&self.chunks.concat()));
         let file = HeldFile { node: self.node, head: self.head.clone(), hash };
         assert_eq!(report(world, device, file, KeepHeld::Never).status, 204);
     }
@@ -48,7 +48,8 @@ fn connect(world: &World, device: &Caller, chunks: &[Vec<u8>]) -> Arc<AtomicUsiz
     world.runtime.spawn(async move {
         while let Some(call) = calls.recv().await {
             for (index, id) in (0..).zip(call.ids) {
-                let chunk = chunks.iter().find(|chunk| ChunkId::of(chunk) == id).expect("the chunk is known");
+                let chunk =
+                    chunks.iter().find(|chunk| ChunkId::from_body(chunk) == id).expect("the chunk is known");
                 let reply = ChunkReply { number: call.number, index, body: chunk.clone().into() };
                 count.fetch_add(1, Ordering::Relaxed);
                 let slot = connection.slot().await;
@@ -76,7 +77,7 @@ fn a_device_that_sent_wrong_content_is_not_asked_again() {
     let request = || send("POST", "/api/projects/home/files/download", json!({ "file_path": "film" }));
     // Reads a chunk, and returns how many each device has sent.
     let read = |chunk: &Vec<u8>| {
-        let answer = world.chunks(&reader, *node, &[ChunkId::of(chunk)]);
+        let answer = world.chunks(&reader, *node, &[ChunkId::from_body(chunk)]);
         assert_eq!(frames(&answer.body), [Some(chunk.clone())]);
         sent.each_ref().map(|sent| sent.load(Ordering::Relaxed))
     };
@@ -162,7 +163,7 @@ fn open_transfers_are_not_read_for_each_chunk() {
     // Reads a chunk, and returns how much the server has read for it.
     let read = |chunk: &Vec<u8>| {
         let before = world.faults.items_read();
-        let answer = world.chunks(&reader, film.node, &[ChunkId::of(chunk)]);
+        let answer = world.chunks(&reader, film.node, &[ChunkId::from_body(chunk)]);
         assert_eq!(frames(&answer.body), [Some(chunk.clone())]);
         world.faults.items_read() - before
     };

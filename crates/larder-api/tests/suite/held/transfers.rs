@@ -69,7 +69,7 @@ fn a_transfer_goes_on_once_the_server_has_the_file() {
     };
     assert_eq!(report(1000), "pending", "the receiver had this part before");
     let chunks = world.drive.chunks();
-    chunks.put(&chunks.lease(), &ChunkId::of(&owner.body), &owner.body).expect("the chunk is stored");
+    chunks.put(&chunks.lease(), &ChunkId::from_body(&owner.body), &owner.body).expect("the chunk is stored");
     assert_eq!(report(2000), "in_progress");
     assert_eq!(report(owner.body.len()), "completed");
     let logged = receiver.send("GET", &format!("{}/events", receiver.transfer), String::new());

@@ -51,7 +51,7 @@ fn a_file_is_described_as_the_caller_sees_it() {
         "size": 7,
         "items": null,
         "total_size": null,
-        "hash": ChunkId::of(b"picture").to_string(),
+        "hash": ChunkId::from_body(b"picture").to_string(),
         "mime_type": "image/jpeg",
         "modified_at": "2026-01-01T00:00:00Z",
         "version": file.version,
@@ -79,11 +79,11 @@ fn long_files_show_the_hash_of_their_present_content() {
     let hash_of = |file: &str| read(&world, &vic, &format!("files/{file}"))["hash"].clone();
     let work = || while !world.drive.hash_contents() {};
     let [old, new] = [5 << 20, 3 << 20].map(random);
-    let [old_hash, new_hash] = [&old, &new].map(|bytes| json!(ChunkId::of(bytes).to_string()));
+    let [old_hash, new_hash] = [&old, &new].map(|bytes| json!(ChunkId::from_body(bytes).to_string()));
     let film = world.put(ROOT, "film", &old);
     let mut sparse = Manifest::default();
     sparse.push(ChunkId::HOLE, 70 << 20);
-    let zeros = json!(ChunkId::of(&vec![0; 70 << 20]).to_string());
+    let zeros = json!(ChunkId::from_body(&vec![0; 70 << 20]).to_string());
     let sparse = sparse.to_head(|_, _| Ok(())).expect("the head is built");
     let empty = world.put(ROOT, "sparse", b"");
     let mtime = empty.mtime;

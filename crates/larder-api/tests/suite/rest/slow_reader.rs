@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
 fn fill_segment(store: &LogStore) {
     for _ in 0..=SEGMENT_BYTES as usize / CHUNK_BYTES {
         let chunk = random(CHUNK_BYTES);
-        store.put(&store.lease(), &ChunkId::of(&chunk), &chunk).expect("the chunk is stored");
+        store.put(&store.lease(), &ChunkId::from_body(&chunk), &chunk).expect("the chunk is stored");
     }
 }
 

@@ -41,7 +41,7 @@ fn folders_of_selective_sync_are_rules_of_the_device() {
     let refused = send(&world, Ok(&ed), line, &[], &no_device);
     assert!(refused.text().contains("no device has sent this"), "{}", refused.text());
     configure(&ed, id, &folders);
-    let ruled = rules::of(&world.drive, id).expect("the rules are readable");
+    let ruled = rules::read(&world.drive, id).expect("the rules are readable");
     assert_eq!((ruled.version, &*ruled.by, &*ruled.on), (2, "ed", "test"), "a repetition changes nothing");
     assert_eq!(ruled.text, "exclude /Videos\non-demand /Videos/family\npin Music\nexclude \"*.iso\"\n");
 

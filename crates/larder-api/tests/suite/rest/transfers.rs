@@ -49,7 +49,7 @@ fn a_file_is_followed_from_its_request_to_its_end() {
     let vic = caller(&world, "vic");
     let folder = world.folder(NodeId::ROOT, "my files");
     world.put(folder.id, "a#b.txt", b"hello");
-    let hash = ChunkId::of(b"hello").to_string();
+    let hash = ChunkId::from_body(b"hello").to_string();
     let new = json!({ "file_path": "my files/a#b.txt", "file_hash": hash, "request_mode": "full" });
     let requested = ok(&world, &vic, REQUEST, new);
     let file = json!({ "path": "my files/a#b.txt", "size": 5, "hash": hash, "mime_type": "text/plain" });
@@ -66,7 +66,7 @@ fn a_file_is_followed_from_its_request_to_its_end() {
     assert_eq!((&seen["status"], &seen["started_at"]), (&json!("pending"), &Value::Null));
     assert!(FIELDS.iter().all(|field| seen.get(field).is_some()), "{seen}");
     // The hash of a part says nothing about the file.
-    let of_part = ChunkId::of(b"he").to_string();
+    let of_part = ChunkId::from_body(b"he").to_string();
     let seen = report(&world, &vic, &transfer, 2, Some(&of_part));
     assert_eq!((&seen["status"], &seen["percent_complete"]), (&json!("in_progress"), &json!(40)));
     assert_eq!((&seen["filename"], &seen["is_complete"]), (&json!("a#b.txt"), &json!(false)));
@@ -103,7 +103,7 @@ fn a_file_that_arrives_wrong_fails_with_the_reason() {
     let world = World::new();
     let ann = caller(&world, "ann");
     world.put(NodeId::ROOT, "a", b"hello");
-    let wrong = ChunkId::of(b"other").to_string();
+    let wrong = ChunkId::from_body(b"other").to_string();
     let new = json!({ "file_path": "a", "file_hash": wrong });
     send(&world, Ok(&ann), REQUEST, &[], &new).is_problem(412, "conflict");
 
@@ -120,7 +120,7 @@ fn a_long_file_is_compared_at_the_end_of_its_transfer() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let film = random(5 << 20);
-    let [right, wrong] = [&film[..], b"other"].map(|bytes| ChunkId::of(bytes).to_string());
+    let [right, wrong] = [&film[..], b"other"].map(|bytes| ChunkId::from_body(bytes).to_string());
     world.put(NodeId::ROOT, "film", &film);
     // The server has not read the file yet, so it does not know.
     let new = json!({ "file_path": "film", "file_hash": wrong });

@@ -126,7 +126,7 @@ impl DavService {
         content: JoinedContent,
     ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
         Box::pin(async move {
-            let line = RequestLine::of(&head);
+            let line = RequestLine::from_request(&head);
             let answer = match DavCall::new(self.0.clone(), user, head) {
                 Ok(call) => put::publish(Arc::new(call.with_account_check(account_check)), content).await,
                 Err(failure) => Err(failure),

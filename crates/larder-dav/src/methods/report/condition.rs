@@ -42,7 +42,7 @@ impl Condition {
     ///
     /// # Errors
     /// 400 for an unknown operator, a wrong value, and too many conditions.
-    pub(super) fn of(clause: &Element) -> Result<Self, Failure> {
+    pub(super) fn parse(clause: &Element) -> Result<Self, Failure> {
         Self::inside(clause, &mut 0).map(Self::All)
     }
 

@@ -29,7 +29,7 @@ use std::sync::Arc;
 pub(crate) async fn report(call: &Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     let settings = &call.service.settings;
     let asked = parse(&whole(body, settings.limits.xml_bytes).await?)?;
-    let folder = match call.look(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+    let folder = match call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
         Resolved::Top => NodeId::ROOT,
         Resolved::Known(FoundNode { node, .. }) => node.id,
         Resolved::Free { .. } | Resolved::Nowhere => {

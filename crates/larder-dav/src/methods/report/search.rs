@@ -78,7 +78,7 @@ fn parse(body: &[u8]) -> Result<(RequestedProps, Search), Failure> {
     let limit = part(&["limit", "nresults"]).map(Element::text).and_then(|text| text.trim().parse().ok());
     let search = Search {
         scope: DrivePath::parse(scope)?.names().to_vec(),
-        condition: Condition::of(part(&["where"]).ok_or_else(|| missing("where"))?)?,
+        condition: Condition::parse(part(&["where"]).ok_or_else(|| missing("where"))?)?,
         limit: limit.filter(|limit| (1..MATCHES_MAX).contains(limit)).unwrap_or(MATCHES_MAX),
     };
     Ok((asked, search))
@@ -96,7 +96,7 @@ impl Search {
             let service = call.service.clone().about(&ParsedUrl::root(project));
             let favourites: HashSet<NodeId> =
                 service.drive.favourites(&call.user.name)?.into_iter().collect();
-            self.look(&service, &favourites, &mut |FoundEntry { path, node }, found_by| {
+            self.scan(&service, &favourites, &mut |FoundEntry { path, node }, found_by| {
                 let name = path.names().last().unwrap_or(&shown.name).to_string_lossy();
                 let is_favourite = favourites.contains(&node.id);
                 let id = service.file_id(node.id);
@@ -114,7 +114,7 @@ impl Search {
     }
 
     /// Passes what may match in a project to `compare`, with the text for which it was found.
-    fn look(
+    fn scan(
         &self,
         service: &Service,
         favourites: &HashSet<NodeId>,

@@ -46,7 +46,7 @@ impl ChunkSource for Paused {
 
 /// Creates `d/film`, whose content only these devices have.
 fn create_held(server: &Server, devices: &[&str]) {
-    let extents = vec![Extent { id: ChunkId::of(b"film"), len_bytes: 4 }];
+    let extents = vec![Extent { id: ChunkId::from_body(b"film"), len_bytes: 4 }];
     let head = Head { size_bytes: 4, allocated_bytes: 4, depth: 0, extents };
     publish(server, devices, &head, &["film".to_owned()]);
 }
@@ -136,7 +136,7 @@ fn pages_say_where_published_files_are() {
     }
 
     let chunks = server.drive.chunks();
-    chunks.put(&chunks.lease(), &ChunkId::of(b"film"), b"film").expect("the chunk is stored");
+    chunks.put(&chunks.lease(), &ChunkId::from_body(b"film"), b"film").expect("the chunk is stored");
     let of_members = row(&server, "/dav/home/d/");
     assert!(of_members.contains("<small>At the server, held by the attic, the desk</small>"), "{of_members}");
     let page = share(&server, &server.node("d")).get("/s/secret").text();
@@ -161,7 +161,7 @@ fn lists_of_many_long_files_cost_little_for_each() {
     server.status("MKCOL", "/dav/home/d", &[]);
     let chunks = server.drive.chunks();
     let mut manifest = Manifest::default();
-    (0..CHUNKS).for_each(|number| manifest.push(ChunkId::of(&number.to_le_bytes()), 4));
+    (0..CHUNKS).for_each(|number| manifest.push(ChunkId::from_body(&number.to_le_bytes()), 4));
     let keep = |id: ChunkId, page: &[u8]| chunks.put(&chunks.lease(), &id, page).map(drop);
     let head = manifest.to_head(keep).expect("the pages are stored");
     let names: Vec<String> = (0..FILES).map(|number| format!("film {number}")).collect();
@@ -185,7 +185,7 @@ fn lists_of_many_long_files_cost_little_for_each() {
     // A reader has begun to watch the film.
     for number in 0..100_u32 {
         let body = number.to_le_bytes();
-        chunks.put(&chunks.lease(), &ChunkId::of(&body), &body).expect("the chunk is stored");
+        chunks.put(&chunks.lease(), &ChunkId::from_body(&body), &body).expect("the chunk is stored");
     }
     check(&of_strangers, "<small>Partly at the server<");
 }

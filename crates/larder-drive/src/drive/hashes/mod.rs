@@ -64,7 +64,9 @@ impl Drive {
     /// Errors of the index; `Corrupt` for a damaged record of a held content.
     pub fn content_hash(&self, head: &Head) -> Result<Option<ChunkId>> {
         match self.verified_hash(head)? {
-            None if self.has_held() => Ok(HeldContent::of(self.catalog(), head)?.and_then(|held| held.hash)),
+            None if self.has_held() => {
+                Ok(HeldContent::read(self.catalog(), head)?.and_then(|held| held.hash))
+            }
             known => Ok(known),
         }
     }

@@ -139,7 +139,7 @@ impl Drive {
         let mut pages = PageWalk::default();
         let mut shared = None;
         if let Some(former) = former {
-            if HeldContent::of(self.catalog(), former)?.is_some() {
+            if HeldContent::read(self.catalog(), former)?.is_some() {
                 // Cached chunks that both contents share could be deleted until this one refers to them.
                 shared = Some(lease);
             } else {

@@ -65,7 +65,7 @@ impl Drive {
     /// Errors of the index.
     pub fn held_content(&self, file: &Node) -> Result<Option<HeldContent>> {
         match file.head().filter(|_| self.has_held()) {
-            Some(head) => HeldContent::of(self.catalog(), head),
+            Some(head) => HeldContent::read(self.catalog(), head),
             None => Ok(None),
         }
     }

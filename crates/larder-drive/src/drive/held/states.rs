@@ -34,7 +34,7 @@ impl HeldStates {
     ///
     /// # Errors
     /// `Corrupt` for an invalid manifest; errors of the index.
-    pub fn of(&self, drive: &Drive, head: &Head) -> Result<LocalState> {
+    pub fn get(&self, drive: &Drive, head: &Head) -> Result<LocalState> {
         let left = self.left.load(Ordering::Relaxed);
         let most = if left > 0 { JUDGED_EXTENTS } else { FEW_EXTENTS };
         let mut cursor = ManifestCursor::new(head)?;

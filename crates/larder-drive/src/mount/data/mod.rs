@@ -39,7 +39,7 @@ impl Base {
                     ManifestEntry::Page(located) => (located, u32::MAX),
                 };
                 let end = (located.start + located.extent.len_bytes).min(known);
-                let backing = BackingStore::of(located.extent.id, number(at - located.start), whole);
+                let backing = BackingStore::from_chunk(located.extent.id, number(at - located.start), whole);
                 visit(Fragment { at, len: end - at, backing })?;
                 at = end;
                 if at >= known {

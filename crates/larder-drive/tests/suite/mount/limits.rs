@@ -101,7 +101,7 @@ const MANY_BYTES: usize = 4 * manifest::PAGE_EXTENTS * 8;
 fn of_many_chunks(world: &World, text: &str, pages: usize) -> NodeId {
     let lease = world.chunks.lease();
     let put = |body: &[u8]| {
-        let id = ChunkId::of(body);
+        let id = ChunkId::from_body(body);
         world.chunks.put(&lease, &id, body).expect("the content is stored");
         id
     };

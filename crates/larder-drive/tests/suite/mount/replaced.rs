@@ -12,7 +12,7 @@ const NEW: &[u8] = b"the new content, which is longer";
 
 /// Replaces the content of a file at the server, and applies the change to the device.
 fn replace(device: &Device, id: NodeId, content: &[u8]) {
-    let chunk = ChunkId::of(content);
+    let chunk = ChunkId::from_body(content);
     let size_bytes = content.len() as u64;
     device.chunks.put(&device.chunks.lease(), &chunk, content).expect("the content is stored");
     let extents = vec![Extent { id: chunk, len_bytes: size_bytes }];

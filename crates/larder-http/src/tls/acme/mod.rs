@@ -122,22 +122,22 @@ impl Renewal {
         let bytes = on_disk(move || Ok(std::fs::read(file).unwrap_or_default())).await?;
         // Without a valid record, the server registers again.
         let record = serde_json::from_slice::<Record>(&bytes).ok();
-        if let Some(rest) = record.as_ref().and_then(|record| self.rest(record)) {
+        if let Some(rest) = record.as_ref().and_then(|record| self.time_until_due(record)) {
             return Ok(rest);
         }
         let record = self.renew(record).await?;
         tracing::info!(domains = ?record.domains, "certificate renewed");
         let has_ended = || Error::unavailable("the new certificate has ended already");
-        self.rest(&record).ok_or_else(|| has_ended().advise("check the clock of this machine"))
+        self.time_until_due(&record).ok_or_else(|| has_ended().advise("check the clock of this machine"))
     }
 
     /// Returns how long the present certificate is good, at most [`CHECK`], or `None` if a new one is due.
-    fn rest(&self, record: &Record) -> Option<Duration> {
+    fn time_until_due(&self, record: &Record) -> Option<Duration> {
         let is_ordered = record.fingerprint == self.tls.fingerprint()
             && record.directory == self.settings.directory
             && record.domains == self.settings.domains;
         let validity = self.tls.validity().filter(|_| is_ordered)?;
-        validity.rest(Clock::system().now()).map(|rest| rest.min(CHECK))
+        validity.time_until_due(Clock::system().now()).map(|rest| rest.min(CHECK))
     }
 
     /// Gets a certificate and uses it from now on. Registers at the authority unless `record` is about it.

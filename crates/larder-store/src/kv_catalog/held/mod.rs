@@ -46,7 +46,7 @@ impl HeldMarks<'_> {
     ///
     /// # Errors
     /// Errors from the index.
-    pub(super) fn meet(&mut self, project: ProjectNumber, head: &Head) -> Result<ChunkRetention> {
+    pub(super) fn mark_referenced(&mut self, project: ProjectNumber, head: &Head) -> Result<ChunkRetention> {
         let key = (project, head.digest());
         if let Some(known) = self.known.get_mut(&key) {
             known.is_met = true;
@@ -60,7 +60,7 @@ impl HeldMarks<'_> {
 
     /// Does the same for the received part of an upload. Its user sends all of it, and relies on no device.
     pub(super) fn meet_upload(&mut self, project: ProjectNumber, head: &Head) -> Result<ChunkRetention> {
-        Ok(match self.meet(project, head)? {
+        Ok(match self.mark_referenced(project, head)? {
             ChunkRetention::Held => ChunkRetention::HeldAndKept,
             retention => retention,
         })

@@ -156,7 +156,7 @@ impl KvCatalog {
         })?;
         for kind in CONTENTS {
             self.each_in_all(kind, |project, value| match node_in(kind, value)?.head() {
-                Some(head) => mark(project, head, held.meet(project, head)?),
+                Some(head) => mark(project, head, held.mark_referenced(project, head)?),
                 None => Ok(()),
             })?;
         }
@@ -164,7 +164,7 @@ impl KvCatalog {
         self.each(keys::QUEUE, |key, value| {
             for step in queue::decode(keys::queue_number(key)?, value)?.steps {
                 if let Some(head) = step.head() {
-                    mark(ProjectNumber::HOME, head, held.meet(ProjectNumber::HOME, head)?)?;
+                    mark(ProjectNumber::HOME, head, held.mark_referenced(ProjectNumber::HOME, head)?)?;
                 }
             }
             Ok(true)

@@ -77,7 +77,7 @@ impl KvCatalog {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<Vec<(RecordCursor, VersionedRecord)>> {
-        let span = Span::of(scan);
+        let span = Span::from_scan(scan);
         let limit = limit.min(RECORDS_PAGE_MAX);
         let mut after = span.after(after);
         let mut found = Vec::new();

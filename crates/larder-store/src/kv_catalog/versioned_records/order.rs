@@ -68,7 +68,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    pub(super) fn of(scan: &RecordScan) -> Self {
+    pub(super) fn from_scan(scan: &RecordScan) -> Self {
         let Some(number) = scan.index else {
             let index = keys::stored(scan.table, &[]);
             let at = |key: &[u8]| keys::stored(scan.table, key);

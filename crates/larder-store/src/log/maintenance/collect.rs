@@ -71,12 +71,12 @@ impl MarkedChunks {
     /// Marks a chunk.
     pub(crate) fn add(&mut self, id: &ChunkId) {
         if self.prefixes.len() >= MARKED_MIN.max(2 * self.distinct) {
-            self.settle();
+            self.dedup();
         }
         self.prefixes.push(id.prefix());
     }
 
-    fn settle(&mut self) {
+    fn dedup(&mut self) {
         self.prefixes.sort_unstable();
         self.prefixes.dedup();
         self.distinct = self.prefixes.len();
@@ -84,7 +84,7 @@ impl MarkedChunks {
 
     /// Returns the distinct marks in ascending order.
     pub(crate) fn sorted(mut self) -> Vec<u64> {
-        self.settle();
+        self.dedup();
         self.prefixes
     }
 }

@@ -61,12 +61,12 @@ impl Engine {
                     moved += self.move_chunk(header, &payload)?;
                 }
                 RecordKind::Chunk if self.quarantined_at(&header.id)?.is_some() => {
-                    return self.recheck_quarantined(&header.id, RecordLocation::of(header));
+                    return self.recheck_quarantined(&header.id, RecordLocation::from_header(header));
                 }
                 RecordKind::Chunk | RecordKind::Commit => {}
                 RecordKind::Meta => {
                     let (edits, bytes) = self.live_edits(header, payload, oldest)?;
-                    waiting.extend(edits.into_iter().map(|edit| (RecordLocation::of(header), edit)));
+                    waiting.extend(edits.into_iter().map(|edit| (RecordLocation::from_header(header), edit)));
                     waiting_bytes += bytes;
                 }
             }
@@ -111,7 +111,7 @@ impl Engine {
     pub(crate) fn is_current(&self, header: &Header) -> Result<bool> {
         Ok(self
             .slot(&slot::chunk_key(&header.id))?
-            .is_some_and(|slot| slot == RecordLocation::of(header).chunk_slot()))
+            .is_some_and(|slot| slot == RecordLocation::from_header(header).chunk_slot()))
     }
 
     fn live_edits(&self, header: &Header, plain: &[u8], oldest: bool) -> Result<(Vec<OwnedEdit>, usize)> {
@@ -120,7 +120,7 @@ impl Engine {
         for edit in edits::decode(plain)?.edits {
             let current = self.slot(edit.0)?;
             if (edit.1.is_some() || !oldest)
-                && self.is_live(edit, current.as_deref(), RecordLocation::of(header))?
+                && self.is_live(edit, current.as_deref(), RecordLocation::from_header(header))?
             {
                 bytes += edit.0.len() + edit.1.map_or(0, <[u8]>::len) + EDIT_BYTES;
                 used.push((edit.0.to_vec(), edit.1.map(<[u8]>::to_vec)));
@@ -144,7 +144,7 @@ impl Engine {
         }
         // Unlike a new chunk, this frees more space than it takes, because the old segment will be deleted.
         let moved = self.reserve.with_reserve(|| log.chunk(*header, payload))?;
-        self.apply_slots(log, [(key, Some(RecordLocation::of(&moved).chunk_slot()))]);
+        self.apply_slots(log, [(key, Some(RecordLocation::from_header(&moved).chunk_slot()))]);
         Ok(moved.record_bytes().into())
     }
 

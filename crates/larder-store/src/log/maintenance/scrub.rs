@@ -150,7 +150,7 @@ impl Engine {
 
     fn scrub_chunk(&self, header: &Header, scrubbed: &mut ScrubStats) -> Result<()> {
         if self.is_current(header)? {
-            self.check_chunk(&header.id, RecordLocation::of(header), scrubbed)?;
+            self.check_chunk(&header.id, RecordLocation::from_header(header), scrubbed)?;
         }
         Ok(())
     }

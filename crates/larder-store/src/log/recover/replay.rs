@@ -209,7 +209,7 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
         match header.kind {
             RecordKind::Chunk => {
                 self.pending.clear();
-                let slot = Some(RecordLocation::of(&header).chunk_slot());
+                let slot = Some(RecordLocation::from_header(&header).chunk_slot());
                 (self.sink)(ReplayedEdit { key: slot::chunk_key(&header.id), slot })?;
                 self.replayed.chunks += 1;
                 self.replayed.end = header.end();

@@ -52,14 +52,14 @@ fn collection_deletes_dead_chunks_and_frees_their_space() {
         set(&store, &format!("ngone{i:03}"), None);
     }
     let before = store.stats().expect("the store is readable");
-    let alive: Vec<ChunkId> = (0..200).step_by(10).map(|i| ChunkId::of(&body(i))).collect();
+    let alive: Vec<ChunkId> = (0..200).step_by(10).map(|i| ChunkId::from_body(&body(i))).collect();
     let collected = collect(&store, &alive);
     assert_eq!(collected.chunks, 180);
     let after = store.stats().expect("the store is readable");
     assert!(after.log_bytes < before.log_bytes / 2, "{after:?}");
     let check = |store: &Arc<LogStore>| {
         for i in 0..200 {
-            let found = store.get(&ChunkId::of(&body(i)));
+            let found = store.get(&ChunkId::from_body(&body(i)));
             match i % 10 {
                 0 => assert_eq!(found.expect("the chunk is kept"), body(i)),
                 _ => assert_eq!(found.expect_err("the chunk is deleted").kind(), ErrorKind::NotFound),
@@ -117,8 +117,8 @@ fn leased_chunks_are_not_collected() {
     let known = body(2);
     let dropped = body(3);
     put(&store, &known);
-    store.put(&lease, &ChunkId::of(&held), &held).expect("the content is stored");
-    assert_eq!(store.put(&lease, &ChunkId::of(&known), &known).expect("chunk is stored"), Put::Known);
+    store.put(&lease, &ChunkId::from_body(&held), &held).expect("the content is stored");
+    assert_eq!(store.put(&lease, &ChunkId::from_body(&known), &known).expect("chunk is stored"), Put::Known);
     put(&store, &dropped);
     let store_at_mark = store.clone();
     let late = body(4);
@@ -133,9 +133,9 @@ fn leased_chunks_are_not_collected() {
         )
         .expect("the garbage is collected");
     for kept in [&held, &known, &late] {
-        assert_eq!(store.get(&ChunkId::of(kept)).expect("the chunk is kept"), *kept);
+        assert_eq!(store.get(&ChunkId::from_body(kept)).expect("the chunk is kept"), *kept);
     }
-    assert_eq!(store.get(&ChunkId::of(&dropped)).expect_err("not held").kind(), ErrorKind::NotFound);
+    assert_eq!(store.get(&ChunkId::from_body(&dropped)).expect_err("not held").kind(), ErrorKind::NotFound);
     drop(lease);
     collect(&store, &[]);
     assert_eq!(store.stats().expect("the store is readable").chunks, 0);
@@ -147,7 +147,10 @@ fn quarantined_chunks_are_not_outbox_entries() {
     let store = open(folder.path());
     (0..10).for_each(|i| _ = put(&store, &body(i)));
     flip(folder.path(), &body(5)[..64], 5000);
-    assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged, [ChunkId::of(&body(5))]);
+    assert_eq!(
+        store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged,
+        [ChunkId::from_body(&body(5))]
+    );
     let catalog = KvCatalog::open(store.kv(), Timestamp(1), (0, 0)).expect("the catalog opens");
     assert_eq!(catalog.queued(0, 10).expect("the data is readable").len(), 0);
     assert_eq!(catalog.mark(&*store, |_| ()).expect("the chunks are marked"), 0);
@@ -235,8 +238,8 @@ fn segment_with_an_unreadable_chunk_is_compacted_once() {
         set(&store, &format!("nkey{i:03}"), Some(&noise(i, 500)));
     }
     // The damaged chunk follows the edits of its segment, and the next segment has already started.
-    let bad = ChunkId::of(&body(35));
-    let good = ChunkId::of(&body(49));
+    let bad = ChunkId::from_body(&body(35));
+    let good = ChunkId::from_body(&body(49));
     flip(folder.path(), &body(35)[..64], 5000);
     let log_bytes = || store.stats().expect("the store is readable").log_bytes;
     let before = log_bytes();
@@ -262,7 +265,7 @@ fn maintenance_does_not_disturb_readers_and_writers() {
     for i in 0..400 {
         put(&store, &body(i));
     }
-    let ids: Vec<ChunkId> = alive.iter().map(|i| ChunkId::of(&body(*i))).collect();
+    let ids: Vec<ChunkId> = alive.iter().map(|i| ChunkId::from_body(&body(*i))).collect();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for reader in 0..3 {
@@ -273,7 +276,10 @@ fn maintenance_does_not_disturb_readers_and_writers() {
                 let mut reads = 0;
                 while !done.load(Ordering::Relaxed) || reads == 0 {
                     for i in alive.iter().skip(reader) {
-                        assert_eq!(store.get(&ChunkId::of(&body(*i))).expect("the chunk is kept"), body(*i));
+                        assert_eq!(
+                            store.get(&ChunkId::from_body(&body(*i))).expect("the chunk is kept"),
+                            body(*i)
+                        );
                         reads += 1;
                     }
                 }
@@ -283,8 +289,8 @@ fn maintenance_does_not_disturb_readers_and_writers() {
             let lease = store.lease();
             let mut i = 1000;
             while !done.load(Ordering::Relaxed) || i < 1100 {
-                store.put(&lease, &ChunkId::of(&body(i)), &body(i)).expect("the content is stored");
-                assert_eq!(store.get(&ChunkId::of(&body(i))).expect("the chunk is kept"), body(i));
+                store.put(&lease, &ChunkId::from_body(&body(i)), &body(i)).expect("the content is stored");
+                assert_eq!(store.get(&ChunkId::from_body(&body(i))).expect("the chunk is kept"), body(i));
                 set(&store, &format!("nkey{}", i % 100), Some(&body(i)[..100]));
                 i += 1;
             }

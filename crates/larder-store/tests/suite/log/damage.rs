@@ -124,7 +124,7 @@ fn flipped_bit_of_a_body_is_found_and_healed_by_a_new_put() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     fill(&store, 150);
-    let bad = ChunkId::of(&noise(70, 10_000));
+    let bad = ChunkId::from_body(&noise(70, 10_000));
     let body = noise(70, 10_000);
     flip(folder.path(), &body[..64], 5000);
     assert_eq!(store.get(&bad).expect_err("the chunk is damaged").kind(), ErrorKind::Corrupt);
@@ -197,7 +197,7 @@ fn damaged_page_of_a_manifest_does_not_stop_collections() {
     flip(folder.path(), &noise(99, 400)[..64], 0);
     assert_eq!(
         store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged,
-        [ChunkId::of(&noise(99, 400))]
+        [ChunkId::from_body(&noise(99, 400))]
     );
     let collect = || store.collect(|mark| catalog.mark(&*store, |id| mark(id)), &mut |_| ());
     assert_eq!(collect().expect("the garbage is collected").chunks, 0, "damaged bodies are not pages");
@@ -207,7 +207,7 @@ fn damaged_page_of_a_manifest_does_not_stop_collections() {
     assert!(collect().is_err(), "damage that no scrub has confirmed may be in memory only");
     assert_eq!(
         store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged,
-        [ChunkId::of(&noise(99, 400)), id]
+        [ChunkId::from_body(&noise(99, 400)), id]
     );
     let collected = collect().expect("the garbage is collected");
     assert_eq!(
@@ -224,7 +224,7 @@ fn damaged_page_of_a_manifest_does_not_stop_collections() {
     assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged, []);
     let collected = collect().expect("the garbage is collected");
     assert_eq!((collected.chunks, collected.unread_pages), (0, 0));
-    assert!((0..100).all(|i| store.get(&ChunkId::of(&noise(i, 400))).is_ok()), "the file reads");
+    assert!((0..100).all(|i| store.get(&ChunkId::from_body(&noise(i, 400))).is_ok()), "the file reads");
     assert_eq!(store.get(&id).expect("the chunk is whole again"), bytes);
 }
 
@@ -243,7 +243,7 @@ fn chunk_behind_a_damaged_header_is_stored_again_by_scrub() {
     fs::remove_dir_all(folder.path().join("index")).expect("the folder is deleted");
     let store = open(folder.path());
     for i in 0..150 {
-        assert!(store.get(&ChunkId::of(&noise(i, 10_000))).is_ok(), "chunk {i}");
+        assert!(store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(), "chunk {i}");
         assert_eq!(value(&store, &format!("nkey{i:04}")), Some(noise(i, 200)));
     }
 }
@@ -259,7 +259,7 @@ fn damaged_header_loses_only_its_own_record() {
     fs::remove_dir_all(folder.path().join("index")).expect("the folder is deleted");
     let store = open(folder.path());
     for i in 0..150 {
-        assert_eq!(store.get(&ChunkId::of(&noise(i, 10_000))).is_ok(), i != 70, "chunk {i}");
+        assert_eq!(store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(), i != 70, "chunk {i}");
         assert_eq!(value(&store, &format!("nkey{i:04}")), Some(noise(i, 200)));
     }
 }

@@ -11,7 +11,7 @@ fn body(i: u64) -> Vec<u8> {
 }
 
 fn id(i: u64) -> ChunkId {
-    ChunkId::of(&body(i))
+    ChunkId::from_body(&body(i))
 }
 
 fn evict(store: &Arc<LogStore>, log_bytes: u64, recent: &LruClock, kept: &[ChunkId]) -> GcStats {

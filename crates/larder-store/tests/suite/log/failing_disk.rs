@@ -26,7 +26,7 @@ fn full_disk_refuses_writes_and_recovers() {
         if refuse {
             trace.fail(action, 0, 1, ENOSPC);
         }
-        let stored = store.put(&store.lease(), &ChunkId::of(&body), &body);
+        let stored = store.put(&store.lease(), &ChunkId::from_body(&body), &body);
         let applied = store.kv().apply(batch(i));
         trace.heal();
         let refused = stored.as_ref().err().or(applied.as_ref().err()).map(|e| e.kind());
@@ -36,7 +36,7 @@ fn full_disk_refuses_writes_and_recovers() {
     assert!(kept.iter().any(|k| !k.0));
     let check = |store: &Arc<LogStore>| {
         for (i, (stored, applied)) in (0..).zip(&kept) {
-            assert_eq!(store.get(&ChunkId::of(&noise(i, 9000))).is_ok(), *stored, "chunk {i}");
+            assert_eq!(store.get(&ChunkId::from_body(&noise(i, 9000))).is_ok(), *stored, "chunk {i}");
             assert_eq!(value(store, &format!("nkey{i:04}")).is_some(), *applied, "batch {i}");
         }
         assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged_records, 0);
@@ -66,7 +66,7 @@ fn without_its_data_directory_a_store_is_unavailable() {
     let store = LogStore::open(&place, QUIET, &parts()).expect("the store opens");
     let write = |i| {
         let body = noise(i, 9000);
-        let stored = store.put(&store.lease(), &ChunkId::of(&body), &body).map(drop);
+        let stored = store.put(&store.lease(), &ChunkId::from_body(&body), &body).map(drop);
         [stored, store.kv().apply(batch(i)).map(drop)].map(|outcome| outcome.map_err(|error| error.kind()))
     };
     assert_eq!(write(0), [Ok(()); 2]);
@@ -302,7 +302,7 @@ fn rebuild_skips_unreadable_blocks_but_fails_on_a_dead_disk() {
         let parts = LogParts { trace: Some(trace.clone()), ..parts() };
         let store = LogStore::open(&place, SMALL, &parts).expect("the store opens in spite of one bad block");
         trace.heal();
-        let chunks = (0..150).filter(|i| store.get(&ChunkId::of(&noise(*i, 10_000))).is_err()).count();
+        let chunks = (0..150).filter(|i| store.get(&ChunkId::from_body(&noise(*i, 10_000))).is_err()).count();
         let batches = (0..150).filter(|i| value(&store, &format!("nkey{i:04}")).is_none()).count();
         assert!((1..4).contains(&(chunks + batches)), "{passes}: {chunks} chunks, {batches} batches");
     }

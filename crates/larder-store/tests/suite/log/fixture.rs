@@ -86,7 +86,7 @@ pub fn restore_index(good: &[(PathBuf, Vec<u8>)]) -> bool {
 }
 
 pub fn put(store: &LogStore, body: &[u8]) -> ChunkId {
-    let id = ChunkId::of(body);
+    let id = ChunkId::from_body(body);
     store.put(&store.lease(), &id, body).expect("the chunk is stored");
     id
 }

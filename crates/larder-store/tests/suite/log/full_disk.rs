@@ -70,7 +70,7 @@ fn body(i: u64) -> Vec<u8> {
 /// fit.
 fn fill(store: &Arc<LogStore>, from: u64) -> u64 {
     for i in from..from + 1000 {
-        match store.put(&store.lease(), &ChunkId::of(&body(i)), &body(i)) {
+        match store.put(&store.lease(), &ChunkId::from_body(&body(i)), &body(i)) {
             Ok(_) => drop(set(store, &format!("nfile{i:03}"), Some(&noise(i, 150)))),
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
@@ -83,13 +83,13 @@ fn fill(store: &Arc<LogStore>, from: u64) -> u64 {
 
 fn check(store: &Arc<LogStore>, files: impl Iterator<Item = u64>) {
     for i in files {
-        assert_eq!(store.get(&ChunkId::of(&body(i))).expect("chunk exists"), body(i));
+        assert_eq!(store.get(&ChunkId::from_body(&body(i))).expect("chunk exists"), body(i));
         assert_eq!(value(store, &format!("nfile{i:03}")), Some(noise(i, 150)));
     }
 }
 
 fn keep(store: &Arc<LogStore>, files: impl Iterator<Item = u64>) -> GcStats {
-    let alive: Vec<ChunkId> = files.map(|i| ChunkId::of(&body(i))).collect();
+    let alive: Vec<ChunkId> = files.map(|i| ChunkId::from_body(&body(i))).collect();
     let mark = |mark: larder_store::log::Mark<'_>| {
         alive.iter().for_each(mark);
         Ok(0)
@@ -100,7 +100,7 @@ fn keep(store: &Arc<LogStore>, files: impl Iterator<Item = u64>) -> GcStats {
 /// Evicts chunks, except those in `kept`, until there is space for another one and the log has at most
 /// `percent` of its length. A device begins with 87 %.
 fn evict(store: &Arc<LogStore>, percent: u64, kept: impl Iterator<Item = u64>) -> GcStats {
-    let kept: Vec<ChunkId> = kept.map(|i| ChunkId::of(&body(i))).collect();
+    let kept: Vec<ChunkId> = kept.map(|i| ChunkId::from_body(&body(i))).collect();
     let mark = |mark: larder_store::log::Mark<'_>| {
         kept.iter().for_each(mark);
         Ok(0)
@@ -179,14 +179,14 @@ fn half_full_segments_are_compacted_on_a_full_disk() {
     // What is live in a segment takes more than the reserve.
     let settings = LogSettings { segment_bytes: 2 << 20, reserve_bytes: 256 << 10, ..SMALL };
     let store = LogStore::open(&small.store(), settings, &parts()).expect("the store opens");
-    let fits = |i: u64| store.put(&store.lease(), &ChunkId::of(&body(i)), &body(i)).is_ok();
+    let fits = |i: u64| store.put(&store.lease(), &ChunkId::from_body(&body(i)), &body(i)).is_ok();
     let full = (0..1000).find(|i| !fits(*i)).expect("the disk is full");
     let kept = || (0..full).step_by(2);
     let freed = keep(&store, kept());
     assert!(freed.segments > 0 && freed.lacking_bytes == 0, "{freed:?}");
     let more = (2000..3000).find(|i| !fits(*i)).expect("the disk is full again") - 2000;
     assert!(more > full / 4, "{more} of {full} fit again");
-    assert!(kept().all(|i| store.get(&ChunkId::of(&body(i))).is_ok()));
+    assert!(kept().all(|i| store.get(&ChunkId::from_body(&body(i))).is_ok()));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_write_gets_the_space_of_a_failed_one() {
         }
     });
     let lease = store.lease();
-    let put = |lease: &Lease, i| store.put(lease, &ChunkId::of(&body(i)), &body(i));
+    let put = |lease: &Lease, i| store.put(lease, &ChunkId::from_body(&body(i)), &body(i));
     let full = (0..1000).find(|i| put(&lease, *i).is_err()).expect("the disk is full");
     collected.recv_timeout(Duration::from_secs(60)).expect("the refusal requests a collection");
     assert_eq!(
@@ -313,14 +313,14 @@ fn an_eviction_makes_space_among_metadata() {
     let store = open(&small.store());
     let long = |i: u64| noise(i, 90_000);
     let mut full = 0;
-    while store.put(&store.lease(), &ChunkId::of(&body(full)), &body(full)).is_ok() {
+    while store.put(&store.lease(), &ChunkId::from_body(&body(full)), &body(full)).is_ok() {
         // Half of each segment. Without it, the log would be short enough.
         set(&store, &format!("nlong{full:03}"), Some(&long(full)));
         full += 1;
     }
     evict(&store, 87, 0..0);
     put(&store, &body(full));
-    let left = (0..full).filter(|i| store.get(&ChunkId::of(&body(*i))).is_ok()).count() as u64;
+    let left = (0..full).filter(|i| store.get(&ChunkId::from_body(&body(*i))).is_ok()).count() as u64;
     assert!(left > full / 2, "no more than necessary is evicted: {left} of {full} are left");
     assert!((0..full).all(|i| value(&store, &format!("nlong{i:03}")) == Some(long(i))));
 }
@@ -356,7 +356,7 @@ fn a_segment_stays_while_its_records_cannot_be_moved() {
     assert_eq!(evict(&store, 87, kept()).segments, 0);
     std::fs::remove_file(ballast).expect("the file is removed");
     assert!(evict(&store, 87, kept()).segments > 0);
-    assert!(kept().all(|i| store.get(&ChunkId::of(&body(i))).is_ok()));
+    assert!(kept().all(|i| store.get(&ChunkId::from_body(&body(i))).is_ok()));
 }
 
 #[test]
@@ -371,5 +371,5 @@ fn a_collection_says_how_much_space_it_lacks() {
     file.set_len(len - stuck.lacking_bytes).expect("the file is shortened");
     let freed = keep(&store, kept());
     assert!(freed.segments > 0 && freed.lacking_bytes == 0, "{freed:?}");
-    assert!(kept().all(|i| store.get(&ChunkId::of(&body(i))).is_ok()));
+    assert!(kept().all(|i| store.get(&ChunkId::from_body(&body(i))).is_ok()));
 }

@@ -44,7 +44,7 @@ fn chunks_that_are_stored_together_share_a_write() {
     let trace = Arc::new(IoTrace::recording());
     let parts = LogParts { trace: Some(trace.clone()), ..parts() };
     let store = LogStore::open(folder.path(), QUIET, &parts).expect("the store opens");
-    let chunk = |body: Vec<u8>| (ChunkId::of(&body), Bytes::from(body));
+    let chunk = |body: Vec<u8>| (ChunkId::from_body(&body), Bytes::from(body));
     let chunks: Vec<(ChunkId, Bytes)> = (0..20).map(|seed| chunk(noise(seed, 10_000))).collect();
     let before = trace.events().len();
     store.put_all(&store.lease(), &chunks).expect("the chunks are stored");

@@ -23,7 +23,7 @@ fn fill(store: &Arc<LogStore>) {
 #[track_caller]
 fn assert_whole(store: &Arc<LogStore>) {
     for i in 0..150 {
-        assert!(store.get(&ChunkId::of(&noise(i, 10_000))).is_ok(), "chunk {i}");
+        assert!(store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(), "chunk {i}");
         assert_eq!(value(store, &format!("nkey{i:04}")), Some(noise(i + 1000, 200)), "value {i}");
     }
 }
@@ -31,7 +31,7 @@ fn assert_whole(store: &Arc<LogStore>) {
 /// Runs a collection in which every chunk is live.
 fn collect(store: &Arc<LogStore>) -> larder_core::Result<larder_store::log::GcStats> {
     let mark = |mark: larder_store::log::Mark<'_>| {
-        (0..150).for_each(|i| mark(&ChunkId::of(&noise(i, 10_000))));
+        (0..150).for_each(|i| mark(&ChunkId::from_body(&noise(i, 10_000))));
         Ok(0)
     };
     store.collect(mark, &mut |_| ())

@@ -34,7 +34,7 @@ fn child(folder: &Path, next: u64) -> ! {
         loop {
             let newest = newest(&background).unwrap_or(0);
             let mark = |mark: larder_store::log::Mark<'_>| {
-                (0..=newest).filter(|i| alive(*i, newest)).for_each(|i| mark(&ChunkId::of(&body(i))));
+                (0..=newest).filter(|i| alive(*i, newest)).for_each(|i| mark(&ChunkId::from_body(&body(i))));
                 Ok(0)
             };
             background.collect(mark, &mut |_| ()).expect("the garbage is collected");
@@ -44,7 +44,7 @@ fn child(folder: &Path, next: u64) -> ! {
     let lease = store.lease();
     let mut out = std::io::stdout();
     for i in next.. {
-        store.put(&lease, &ChunkId::of(&body(i)), &body(i)).expect("the content is stored");
+        store.put(&lease, &ChunkId::from_body(&body(i)), &body(i)).expect("the content is stored");
         let key = |what: &str| format!("n{what}{:04}", i % 2000).into_bytes();
         let edits = vec![
             (key("a"), Some(i.to_le_bytes().to_vec())),
@@ -122,7 +122,7 @@ fn killed_process_loses_nothing_acknowledged() {
             assert_eq!(found, Some(i.to_le_bytes().to_vec()), "round {round}: commit {i}");
             assert_eq!(value(&store, &format!("nb{:04}", i % 2000)), Some(noise(i, 300)), "round {round}");
             if alive(i, newest) {
-                let found = store.get(&ChunkId::of(&body(i)));
+                let found = store.get(&ChunkId::from_body(&body(i)));
                 assert_eq!(found.expect("stored before the commit"), body(i), "round {round}: chunk {i}");
             }
         }

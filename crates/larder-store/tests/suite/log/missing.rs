@@ -46,7 +46,7 @@ fn damaged(store: &Arc<LogStore>) -> Vec<u64> {
     for i in 0..COUNT {
         assert_eq!(value(store, &format!("nkey{i:02}")), Some(noise(1000 + i, 100)), "value {i}");
     }
-    (0..COUNT).filter(|i| store.get(&ChunkId::of(&body(*i))).is_err()).collect()
+    (0..COUNT).filter(|i| store.get(&ChunkId::from_body(&body(*i))).is_err()).collect()
 }
 
 fn delete_index(folder: &Path) {

@@ -62,7 +62,7 @@ fn life(root: &Path, settings: LogSettings) -> (Vec<IoEvent>, Vec<(usize, std::p
         }
         if i == COMMITS / 2 {
             let alive: Vec<ChunkId> =
-                (0..=i).filter(|i| is_alive(*i)).map(|i| ChunkId::of(&body(i))).collect();
+                (0..=i).filter(|i| is_alive(*i)).map(|i| ChunkId::from_body(&body(i))).collect();
             let mark = |mark: larder_store::log::Mark<'_>| {
                 alive.iter().for_each(mark);
                 Ok(0)
@@ -86,7 +86,7 @@ fn check(store: &Arc<LogStore>, acknowledged: Option<u64>) {
         let long = value(store, &format!("nlong{i:03}"));
         assert_eq!(long, expected(noise(i, 4000)).filter(|_| i % 5 == 0), "commit {i}");
         if there && is_alive(i) {
-            assert_eq!(store.get(&ChunkId::of(&body(i))).expect("stored before the commit"), body(i));
+            assert_eq!(store.get(&ChunkId::from_body(&body(i))).expect("stored before the commit"), body(i));
         }
     }
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");

@@ -35,7 +35,7 @@ fn text() -> Vec<u8> {
 fn contents(store: &Arc<LogStore>, count: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     for i in 0..count {
         let body = noise(i, 3000 + (i as usize * 997) % 40_000);
-        assert_eq!(store.get(&ChunkId::of(&body)).expect("the chunk is there"), body);
+        assert_eq!(store.get(&ChunkId::from_body(&body)).expect("the chunk is there"), body);
     }
     let pairs = store.kv().scan(b"n", None, usize::MAX).expect("the index answers");
     for (key, value) in &pairs {
@@ -123,7 +123,8 @@ fn longest_records_survive_a_kill_and_longer_ones_are_refused() {
         assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
     }
     let body = noise(3, PAYLOAD_MAX_BYTES + 1);
-    let refused = store.put(&store.lease(), &ChunkId::of(&body), &body).expect_err("the value is too long");
+    let refused =
+        store.put(&store.lease(), &ChunkId::from_body(&body), &body).expect_err("the value is too long");
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
     assert_eq!(store.log_bytes().expect("the data is readable"), log_bytes, "nothing was written");
     set(&store, "nkey", Some(b"value"));
@@ -276,7 +277,7 @@ fn a_moved_store_harms_no_other_at_its_old_place() {
     let collected = store.collect(|_| Ok(0), &mut |_| ()).map(drop);
     let put = |seed| {
         let body = noise(seed, 20_000);
-        store.put(&store.lease(), &ChunkId::of(&body), &body).map(drop)
+        store.put(&store.lease(), &ChunkId::from_body(&body), &body).map(drop)
     };
     for refused in [collected, (1000..1100).try_for_each(put)] {
         assert_eq!(refused.expect_err("the log is elsewhere").kind(), ErrorKind::Unavailable);

@@ -243,7 +243,11 @@ fn survives_a_kill(folder: &Path, commits: u64) {
     assert_whole(&store, commits);
     for i in 0..=commits {
         put(&store, &body(i));
-        assert_eq!(store.get(&ChunkId::of(&body(i))).expect("the chunk is there"), body(i), "chunk {i}");
+        assert_eq!(
+            store.get(&ChunkId::from_body(&body(i))).expect("the chunk is there"),
+            body(i),
+            "chunk {i}"
+        );
     }
     (0..=commits).for_each(|i| commit(&store, i));
     let killed = folder.with_extension("killed");

@@ -13,7 +13,7 @@ fn hold(server: &Server, project: ProjectNumber, text: &str, body: &[u8], keep: 
     server.list(project, text, &[body]);
     let held = HeldContent { is_committed: true, ..HeldContent::new(Timestamp(1), keep, laptop()) };
     report(server, project, text, held);
-    ChunkId::of(body)
+    ChunkId::from_body(body)
 }
 
 fn laptop() -> Vec<Holder> {

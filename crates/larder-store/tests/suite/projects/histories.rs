@@ -68,7 +68,7 @@ fn body(chunk: u8) -> Vec<u8> {
 }
 
 fn id(chunk: u8) -> ChunkId {
-    ChunkId::of(&body(chunk))
+    ChunkId::from_body(&body(chunk))
 }
 
 /// The files that the projects have, and what they ever had.
@@ -205,7 +205,7 @@ fn write_until(server: &Server, file: File, is_over: &AtomicBool) {
         let bodies = [0, 1].map(|_| body(random.below(CHUNKS.into()) as u8));
         server.write(file.0, &name_of(&file), &[&bodies[0], &bodies[1]]);
         for body in &bodies {
-            let id = ChunkId::of(body);
+            let id = ChunkId::from_body(body);
             assert_eq!(server.missing(file.0, &[id]), [], "project {} has {id}", file.0);
             assert!(chunks.get(&id).expect("chunk exists") == *body);
         }

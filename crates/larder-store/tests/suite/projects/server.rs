@@ -52,7 +52,10 @@ impl Server {
     }
 
     pub fn put(&self, project: ProjectNumber, lease: &Lease, body: &[u8]) {
-        self.projects.chunks(project).put(lease, &ChunkId::of(body), body).expect("the chunk is stored");
+        self.projects
+            .chunks(project)
+            .put(lease, &ChunkId::from_body(body), body)
+            .expect("the chunk is stored");
     }
 
     /// Creates a file that consists of these chunks, or replaces its content. A lease must protect the
@@ -60,7 +63,7 @@ impl Server {
     pub fn list(&self, project: ProjectNumber, text: &str, bodies: &[&[u8]]) -> Committed {
         let lease = self.projects.chunks(project).lease();
         let mut chunks = Manifest::default();
-        bodies.iter().for_each(|body| chunks.push(ChunkId::of(body), body.len() as u64));
+        bodies.iter().for_each(|body| chunks.push(ChunkId::from_body(body), body.len() as u64));
         let head = chunks.to_head(|_, page| {
             self.put(project, &lease, page);
             Ok(())

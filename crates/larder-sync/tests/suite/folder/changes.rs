@@ -170,7 +170,7 @@ fn a_changed_large_file_brings_what_the_server_lacks() {
     let mut content = Random::seeded().bytes(20 << 20);
     one.write("large", &content);
     one.sync();
-    let first = ChunkId::of(&content[..chunker::cut(&content)]);
+    let first = ChunkId::from_body(&content[..chunker::cut(&content)]);
     for is_lost in [false, true] {
         if is_lost {
             server.chunks.lose(&first).expect("the chunk is removed");
@@ -218,7 +218,7 @@ fn a_lost_chunk_keeps_back_only_its_own_file() {
     let names = ["1", "2", "3"];
     names.iter().for_each(|name| one.write(name, name));
     one.sync();
-    server.chunks.lose(&ChunkId::of(b"2")).expect("the chunk is removed");
+    server.chunks.lose(&ChunkId::from_body(b"2")).expect("the chunk is removed");
     assert_eq!(other.try_sync().expect("the server answers").waiting.len(), 1);
     assert_eq!(names.map(|name| other.path(name).exists()), [true, false, true]);
 }

@@ -231,7 +231,8 @@ fn nothing_is_lost_while_both_sides_fail() {
         let texts = all.iter().flat_map(BTreeMap::values).filter_map(Found::text);
         let here: BTreeSet<&str> = texts.collect();
         let there = history(&server);
-        let is_kept = |text: &str| here.contains(text) || there.contains(&ChunkId::of(text.as_bytes()));
+        let is_kept =
+            |text: &str| here.contains(text) || there.contains(&ChunkId::from_body(text.as_bytes()));
         let now = user.lock();
         let lost: Vec<&String> = now.wanted.union(&synced).filter(|text| !is_kept(text)).collect();
         assert!(lost.is_empty(), "{lost:?}");

@@ -178,7 +178,7 @@ fn permissions_here_outlast_a_failed_transfer() {
     one.write("a", "changed");
     one.sync();
     std::fs::set_permissions(other.path("a"), Permissions::from_mode(0o600)).expect("the mode is changed");
-    let lost = server.chunks.lose(&ChunkId::of(b"changed")).expect("the chunk is removed");
+    let lost = server.chunks.lose(&ChunkId::from_body(b"changed")).expect("the chunk is removed");
     assert_eq!(other.try_sync().expect("the server answers").waiting.len(), 1);
     server.chunks.add(lost);
     other.sync();

@@ -176,7 +176,7 @@ impl Device {
         let lease = self.drive.chunks().lease();
         self.way.chunks(node.id, &missing, &Cancel::default(), &mut |place, body| {
             let body = body.ok_or_else(|| Error::unavailable("the server lacks a chunk"))?;
-            if ChunkId::of(&body) != missing[place] {
+            if ChunkId::from_body(&body) != missing[place] {
                 return Err(Error::unavailable("wrong bytes"));
             }
             self.drive.chunks().put(&lease, &missing[place], &body).map(drop)

@@ -195,7 +195,7 @@ impl Origin for Way {
             if self.happens(FULL_IN) {
                 return Err(Error::new(ErrorKind::NoSpace, "the server's disk is full"));
             }
-            self.bodies.0.lock().extend(bodies.iter().map(|body| (ChunkId::of(body), body.clone())));
+            self.bodies.0.lock().extend(bodies.iter().map(|body| (ChunkId::from_body(body), body.clone())));
             Ok(())
         })
     }

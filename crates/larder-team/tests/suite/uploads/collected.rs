@@ -48,7 +48,7 @@ fn garbage_collection_keeps_received_pieces() {
     collect();
     assert!(read(&team, &ann, "a.bin") == (file, 1));
 
-    let garbage = ChunkId::of(b"hello");
+    let garbage = ChunkId::from_body(b"hello");
     let id = start(&team, &ann, &upload_of("b.txt", b"hello")).expect("she may").id();
     send_piece(&team, &ann, &id, 0, b"hello").expect("the piece is stored");
     collect();

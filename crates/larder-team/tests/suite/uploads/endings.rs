@@ -277,13 +277,13 @@ fn uploads_end_with_the_access_of_their_user() {
     let (id, piece) = begin(&ben);
     assert_eq!(refusal(team.uploads().status(&ann, &id)), ErrorKind::NotFound, "it is not hers");
     team.members().remove(&ann, "work", "ben").expect("an owner may");
-    assert_eq!(refusal(piece.keep()), ErrorKind::NotFound);
+    assert_eq!(refusal(piece.store()), ErrorKind::NotFound);
     assert_eq!(records(&store, project), 0);
 
     join();
     let (id, piece) = begin(&ben);
     set_role(&team, &ann, "work", "ben", Role::Viewer).expect("an owner may");
-    assert_eq!(refusal(piece.keep()), ErrorKind::Denied);
+    assert_eq!(refusal(piece.store()), ErrorKind::Denied);
     team.uploads().cancel(&ben, &id).expect("it is his");
 
     let made = retry(|| team.tokens().make(&ann, NewToken::device("laptop"))?.commit());
@@ -292,7 +292,7 @@ fn uploads_end_with_the_access_of_their_user() {
         team.callers().token_caller(&secret).expect("the record is readable").expect("the token is known");
     let (id, piece) = begin(&device);
     team.tokens().remove(&ann, &token.id).expect("it is hers");
-    assert_eq!(refusal(piece.keep()), ErrorKind::Denied);
+    assert_eq!(refusal(piece.store()), ErrorKind::Denied);
     assert_eq!(refusal(team.uploads().finish(&device, &id)), ErrorKind::Denied);
     team.uploads().cancel(&ann, &id).expect("it is hers");
 

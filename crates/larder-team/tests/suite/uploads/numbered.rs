@@ -9,7 +9,7 @@ use larder_testkit::Random;
 fn send(team: &Team, by: &Caller, id: &str, number: u64, bytes: &[u8]) -> Result<u64> {
     let mut piece = team.uploads().begin_numbered(by, id, number, bytes.len() as u64)?;
     piece.write(bytes)?;
-    Ok(piece.keep()?.received_bytes)
+    Ok(piece.store()?.received_bytes)
 }
 
 /// Joins the pieces for a file in `project`, and returns its content.
@@ -95,7 +95,7 @@ fn uploads_of_unknown_size_share_the_quota() {
     // A client may announce less than it sends.
     let mut longer = team.uploads().begin_numbered(&ann, &other, 1, 1).expect("it has announced one byte");
     longer.write(b"fives").expect("the bytes arrive");
-    assert_eq!(refusal(longer.keep()), ErrorKind::QuotaExceeded);
+    assert_eq!(refusal(longer.store()), ErrorKind::QuotaExceeded);
     team.uploads().cancel(&ann, &one).expect("it is hers");
     send(&team, &ann, &other, 1, b"all of ten").expect("the other upload has released its bytes");
 }

@@ -159,7 +159,7 @@ impl ProjectMount {
     /// Returns true if the project is mounted at another place than this one.
     fn is_elsewhere(&self, data: &Path) -> bool {
         let is_own = |source: &Path| {
-            let address = RemoteAddress::of(source).ok().flatten();
+            let address = RemoteAddress::read(source).ok().flatten();
             address.is_some_and(|address| address.lasting_project() == self.project.id)
         };
         let is_other = |mount: MountEntry| {

@@ -66,7 +66,7 @@ impl UmountArgs {
 /// Returns the command that mounts a local drive at `dir` again, if one is mounted there.
 fn again(dir: &Path) -> Result<Option<String>> {
     let Some(mount) = mount_table::at(dir)?.filter(MountEntry::is_trusted) else { return Ok(None) };
-    let is_local = RemoteAddress::of(&mount.source).is_ok_and(|address| address.is_none());
+    let is_local = RemoteAddress::read(&mount.source).is_ok_and(|address| address.is_none());
     let [data, dir] = [&mount.source, &mount.dir].map(|path| path.display());
     Ok(is_local.then(|| format!("larder mount {data} {dir}")))
 }

@@ -7,7 +7,7 @@ use larder_policy::{NetworkMode, TransferState};
 
 /// Returns the activity of all these drives together: `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓` if
 /// nothing moves or waits. `dead` is the number of mounts whose processes died.
-pub fn of(statuses: &[StatusAnswer], dead: usize) -> String {
+pub fn summarise(statuses: &[StatusAnswer], dead: usize) -> String {
     let mut parts = Vec::new();
     if dead > 0 {
         parts.push(count(dead as u64, "dead mount"));
@@ -64,7 +64,7 @@ mod tests {
         let decoded = statuses
             .iter()
             .map(|status| serde_json::from_value(status.clone()).expect("the status is valid"));
-        of(&decoded.collect::<Vec<StatusAnswer>>(), dead)
+        summarise(&decoded.collect::<Vec<StatusAnswer>>(), dead)
     }
 
     #[test]

@@ -73,7 +73,7 @@ impl StatusArgs {
         let mut is_well = true;
         let mut gap = "";
         target::for_each_drive(stores, |store| {
-            let shown = Shown::of(context, &store, &request)?;
+            let shown = Shown::request(context, &store, &request)?;
             is_well &= !shown.has_dead;
             output::print(std::mem::replace(&mut gap, if context.common.json { "" } else { "\n" }));
             output::print(&shown.text);
@@ -107,7 +107,7 @@ struct Shown {
 }
 
 impl Shown {
-    fn of(context: &CliContext, store: &StoreSettings, request: &ControlRequest) -> Result<Self> {
+    fn request(context: &CliContext, store: &StoreSettings, request: &ControlRequest) -> Result<Self> {
         check_service(store)?;
         let dead = if client::is_served(store)? { Vec::new() } else { mount_table::abandoned(&store.data) };
         let mut answer = progress::ask(store, request.clone())?;
@@ -236,7 +236,7 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
             statuses.push(client::decoded(&answer)?);
         }
     }
-    let text = line::of(&statuses, dead.len());
+    let text = line::summarise(&statuses, dead.len());
     let shown = if context.common.json { json!({ "text": text }).to_string() } else { text };
     output::print(&format!("{shown}\n"));
     Ok(ExitCode::SUCCESS)

@@ -40,7 +40,7 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             |server| server.check().err().map(|error| with_advice(&error)),
         );
         let is_of = |data: &PathBuf| {
-            RemoteAddress::of(data).ok().flatten().is_some_and(|address| address.server == url)
+            RemoteAddress::read(data).ok().flatten().is_some_and(|address| address.server == url)
         };
         let mounts = mounted.iter().filter(|(data, _)| is_of(data)).map(|(_, dir)| dir.clone()).collect();
         let of_server = lasting.iter().filter(|mount| mount.url.starts_with(&url));
@@ -65,7 +65,7 @@ fn with_advice(error: &Error) -> String {
 
 /// Returns the name of a project that is not mounted, and how many changes the server has not got.
 fn unsent(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
-    let project = RemoteAddress::of(&data).ok()??.project;
+    let project = RemoteAddress::read(&data).ok()??.project;
     let store = context.store_in(Some(data)).ok()?;
     let answer = client::ask(&store, ControlRequest::Status { path: None }, &|_| {}).ok()?;
     let changes = client::decoded::<StatusAnswer>(&answer).ok()?.not_sent?.changes;

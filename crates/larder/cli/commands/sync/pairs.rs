@@ -57,13 +57,13 @@ impl SyncPair {
         let remote = format!("{server}/{path}");
         let key = [remote.as_bytes(), local.as_os_str().as_bytes()].join(&0);
         let all = data_folder(context).ok_or_else(paths::no_home)?;
-        let data = all.join(format!("{:016x}", ChunkId::of(&key).prefix()));
+        let data = all.join(format!("{:016x}", ChunkId::from_body(&key).prefix()));
         Ok(Self { data, local: local.to_owned(), remote })
     }
 
     /// Returns the ids that all folders of this user share which are synchronised with a project of `server`.
     pub fn shared_ids(&self, server: &str, project: &str) -> SharedIds {
-        let name = ChunkId::of(format!("{server}\0{project}").as_bytes()).prefix();
+        let name = ChunkId::from_body(format!("{server}\0{project}").as_bytes()).prefix();
         SharedIds::new(self.data.with_file_name(format!("ids-{name:016x}")))
     }
 
@@ -109,7 +109,7 @@ impl SyncPair {
     /// # Errors
     /// `NotFound` if there is none; `Unsupported` if the server has the content that is wanted as a version;
     /// errors of the disk.
-    pub fn settle(&self, path: &Path, keep: Keep) -> Result<ConflictAnswer> {
+    pub fn resolve_conflict(&self, path: &Path, keep: Keep) -> Result<ConflictAnswer> {
         let mut all = self.list().into_iter();
         // The place of a content that is a version at the server is the folder itself.
         let is_here = |place: &PathBuf| place == path && *place != self.local;

@@ -76,7 +76,7 @@ pub fn run(context: &CliContext, sync: &FolderSync, origin: &Arc<HttpOrigin>, lo
                 retry.succeeded();
                 // If the thread has not taken the last one yet, it notices the changes since then.
                 let _ = sync.cursor().map(|cursor| server.cursors.try_send(Some(cursor)));
-                rest(&mut busy, &summary, is_reported)
+                wait_after(&mut busy, &summary, is_reported)
             }
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::RateLimited) => {
                 if retry.failures() == 0 {
@@ -93,7 +93,7 @@ pub fn run(context: &CliContext, sync: &FolderSync, origin: &Arc<HttpOrigin>, lo
                 Duration::ZERO
             }
         };
-        watcher.changes().rest(least);
+        watcher.changes().pause(least);
         reported = watcher.changes().wait(pause.saturating_sub(least));
         if reported.is_some() {
             wait = QUIET;
@@ -137,7 +137,7 @@ fn least_pause(error: &Error, pause: Duration) -> Duration {
 
 /// Returns how long changes wait after a run with this summary. That time grows while changes are reported
 /// that lead to nothing, because a file is being written.
-fn rest(busy: &mut Retry, summary: &Summary, is_reported: bool) -> Duration {
+fn wait_after(busy: &mut Retry, summary: &Summary, is_reported: bool) -> Duration {
     let done = summary.sent + summary.received + summary.renamed + summary.deleted;
     if summary.waiting.is_empty() || done > 0 || !is_reported {
         busy.succeeded();
@@ -224,12 +224,12 @@ mod tests {
         let mut busy = Retry::new(REST_MAX);
         let busy_file = [("a".to_owned(), "a program is writing it".to_owned())];
         let waiting = |sent| Summary { waiting: busy_file.clone().into(), sent, ..Summary::default() };
-        let rests: Vec<Duration> = (0..10).map(|_| rest(&mut busy, &waiting(0), true)).collect();
+        let rests: Vec<Duration> = (0..10).map(|_| wait_after(&mut busy, &waiting(0), true)).collect();
         assert!(rests.is_sorted() && rests.ends_with(&[REST_MAX; 5]), "{rests:?}");
         // Others are delayed no longer once something was done, or no more changes come.
         for (sent, is_reported) in [(1, true), (0, false)] {
-            assert_eq!(rest(&mut busy, &waiting(sent), is_reported), Duration::ZERO);
-            assert!(rest(&mut busy, &waiting(0), true) < QUIET);
+            assert_eq!(wait_after(&mut busy, &waiting(sent), is_reported), Duration::ZERO);
+            assert!(wait_after(&mut busy, &waiting(0), true) < QUIET);
         }
     }
 }

@@ -37,7 +37,7 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
         sd_notify::ready("runs the schedules of this device");
     }
     loop {
-        let pause = all.iter_mut().map(DeviceSchedules::look).min().unwrap_or(PAUSE_MAX);
+        let pause = all.iter_mut().map(DeviceSchedules::poll).min().unwrap_or(PAUSE_MAX);
         let is_done = once && all.iter().all(DeviceSchedules::is_idle);
         if is_done || signals.wait(pause) == Wake::Stop {
             break;

@@ -100,8 +100,8 @@ pub(crate) fn terminate(streamed: StreamedCall) -> PendingAnswer {
 
 async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure> {
     check_version(&streamed.headers)?;
-    let Creation { new, parts } = Creation::of(&streamed.headers, &streamed.call.query()?)?;
-    let checksum = Checksum::of(&streamed.headers)?;
+    let Creation { new, parts } = Creation::from_request(&streamed.headers, &streamed.call.query()?)?;
+    let checksum = Checksum::from_headers(&streamed.headers)?;
     let StreamedCall { call, headers, body, lane, append_locks, .. } = streamed;
     if !parts.is_empty() {
         let id = start(&lane, &call, new, parts).await?;
@@ -163,7 +163,7 @@ async fn append_bytes(streamed: StreamedCall) -> Result<Response<Body>, Failure>
     check_version(&streamed.headers)?;
     let offset = number(&streamed.headers, UPLOAD_OFFSET)?;
     let offset = offset.ok_or_else(|| Failure::invalid(UPLOAD_OFFSET, "missing"))?;
-    let checksum = Checksum::of(&streamed.headers)?;
+    let checksum = Checksum::from_headers(&streamed.headers)?;
     let StreamedCall { call, headers, body, lane, append_locks, .. } = streamed;
     let id: Arc<str> = call.param("id").into();
     let append_lock = lock_upload(&lane, &call, &append_locks).await?;
@@ -239,7 +239,7 @@ impl AppendRequest {
             let id = self.id.clone();
             let stored = run(&self.lane, &self.call, move |team, by| {
                 let Some(piece) = arrived.written()?.verified(hash.as_deref()) else { return Ok(None) };
-                piece.keep()?;
+                piece.store()?;
                 team.uploads().finish(by, &id).map(Some)
             });
             let status = stored.await?.ok_or_else(mismatch)?;

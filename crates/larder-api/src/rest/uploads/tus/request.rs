@@ -39,7 +39,7 @@ impl Checksum {
     ///
     /// # Errors
     /// 400 for another function, and for text that is not base64.
-    pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, Failure> {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Option<Self>, Failure> {
         let Some(value) = text(headers, UPLOAD_CHECKSUM)? else { return Ok(None) };
         let parsed = value.split_once(' ').and_then(|(name, hash)| {
             let (_, function) = FUNCTIONS.iter().find(|(known, _)| name.eq_ignore_ascii_case(known))?;
@@ -64,7 +64,7 @@ impl Creation {
     ///
     /// # Errors
     /// 400 for damaged headers, and without a length or a name; 413 for a file that is too large.
-    pub(super) fn of(headers: &HeaderMap, query: &Query<'_>) -> Result<Self, Failure> {
+    pub(super) fn from_request(headers: &HeaderMap, query: &Query<'_>) -> Result<Self, Failure> {
         let metadata = text(headers, UPLOAD_METADATA)?;
         let pairs = pairs_of(metadata.unwrap_or_default())?;
         let field = |name: &str| {
@@ -178,8 +178,8 @@ mod tests {
             headers.insert(*name, HeaderValue::from_static(value));
         }
         let uri: http::Uri = format!("/api/v1/tus?{query}").parse().expect("the URL is valid");
-        let query = Query::of(&uri).expect("the query is short");
-        Creation::of(&headers, &query).map_err(|failure| failure.into_response().status().as_u16())
+        let query = Query::from_uri(&uri).expect("the query is short");
+        Creation::from_request(&headers, &query).map_err(|failure| failure.into_response().status().as_u16())
     }
 
     #[test]
@@ -242,8 +242,8 @@ mod tests {
                 headers.insert(UPLOAD_METADATA, HeaderValue::from_static("filename YQ=="));
                 headers.insert(UPLOAD_LENGTH, HeaderValue::from_static("5"));
                 headers.insert(name, value.clone());
-                drop(Creation::of(&headers, &Query::of(&uri).expect("the query is short")));
-                drop(Checksum::of(&headers));
+                drop(Creation::from_request(&headers, &Query::from_uri(&uri).expect("the query is short")));
+                drop(Checksum::from_headers(&headers));
             }
         });
     }
