@@ -97,9 +97,10 @@ impl fmt::Display for Words {
 
 fn targets(filter: Option<&str>) -> Result<Targets> {
     let Some(filter) = filter else { return Ok(Targets::new().with_default(LevelFilter::WARN)) };
-    // Filters may name the HTTP server as a module of the program.
-    let renamed = filter.contains("larder::http").then(|| filter.replace("larder::http", "larder_http"));
-    Targets::from_str(&renamed.map_or_else(|| filter.to_owned(), |renamed| format!("{filter},{renamed}")))
+    // The HTTP server has both names: fail2ban knows its lines about passwords by the second one.
+    let as_crate = filter.replace("larder::http", "larder_http");
+    let as_module = filter.replace("larder_http", "larder::http");
+    Targets::from_str(&format!("{as_crate},{as_module}"))
         .map_err(|e| Error::invalid(format!("invalid log filter {filter:?}")).with_source(e))
 }
 
@@ -158,6 +159,7 @@ mod tests {
             "a prefix names all crates"
         );
         assert!(enabled(Some("warn,larder::http=debug"), "larder_http::router", Level::DEBUG));
+        assert!(enabled(Some("error,larder_http=warn"), "larder::http::auth::password_events", Level::WARN));
         assert!(!enabled(None, "larder", Level::INFO) && enabled(None, "larder", Level::WARN));
         assert!(targets(Some("larder=loud")).is_err());
     }
