@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// Maximum number of connections, without WebSockets.
 const CONNECTIONS_MAX: usize = 1024;
@@ -47,8 +47,14 @@ pub struct HttpListener {
 }
 
 impl HttpListener {
-    /// Serves until `stop` is set, and then lets running requests finish.
-    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+    /// Starts a task that serves until `stop` is set, and then lets running requests finish.
+    // A future is compiled with the crate that spawns it, and the program is compiled for size.
+    #[inline(never)]
+    pub fn spawn(self, stop: watch::Receiver<bool>) -> JoinHandle<()> {
+        tokio::spawn(self.run(stop))
+    }
+
+    async fn run(self, mut stop: watch::Receiver<bool>) {
         let Self { listener, tls, web, accounts, counts } = self;
         let web = Arc::new(web);
         let [connections_max, sockets_max] = limits();

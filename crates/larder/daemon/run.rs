@@ -205,7 +205,7 @@ impl Tasks {
             others.push(tokio::spawn(limiter.run()));
             others.push(tokio::spawn(health.run()));
             others.extend(renewal.map(|renewal| tokio::spawn(renewal.run())));
-            tokio::spawn(HttpListener { listener, tls, web, accounts, counts }.run(stopped))
+            HttpListener { listener, tls, web, accounts, counts }.spawn(stopped)
         });
         Self { stop, listening, commands, others }
     }
