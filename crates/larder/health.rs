@@ -72,9 +72,6 @@ impl Health {
     }
 
     /// Returns the present state. Blocks.
-    ///
-    /// # Errors
-    /// Errors of the index and the disk.
     pub fn report(&self) -> Result<HealthReport> {
         let OpenDrive { drive, store, .. } = &*self.opened;
         let available_bytes = drive.free_bytes()?;
@@ -142,9 +139,6 @@ impl Samples {
 }
 
 /// Records what a scrub of a server's drive has found.
-///
-/// # Errors
-/// Errors of the store.
 pub fn record_scrub(drive: &Drive, scrubbed: &ScrubReport) -> Result<()> {
     let ScrubReport { found, damaged, .. } = scrubbed;
     let summary = ScrubSummary {

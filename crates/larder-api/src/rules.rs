@@ -34,9 +34,6 @@ pub fn read(drive: &Drive, device: &str) -> Result<RulesRecord> {
 
 /// Returns the files of a project that `caller` sees: for a device with rules, those that they show, as over
 /// WebDAV.
-///
-/// # Errors
-/// Errors of the catalog.
 pub fn filtered(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>> {
     let Some(device) = caller.token() else { return Ok(drive.clone()) };
     let ruled = read(drive, &device.id)?;

@@ -55,9 +55,6 @@ impl UserLimiter {
     }
 
     /// Removes the limits of users who no longer exist, because a later user may have the same name.
-    ///
-    /// # Errors
-    /// Errors from saving the limits.
     pub(crate) fn forget_gone(&self) -> Result<()> {
         (self.forget_gone)()
     }

@@ -85,9 +85,6 @@ impl Process {
     }
 
     /// Stops the process with SIGSTOP until the returned value is dropped.
-    ///
-    /// # Errors
-    /// Errors from the kernel.
     pub fn stop(&self) -> io::Result<Stopped<'_>> {
         // SAFETY: the child has not been waited for, so its id is still its own.
         match unsafe { libc::kill(self.child.id() as i32, libc::SIGSTOP) } {

@@ -56,9 +56,6 @@ impl HeadBuilder {
     }
 
     /// Builds the head, storing the remaining pages with `put`.
-    ///
-    /// # Errors
-    /// Returns errors of `put`.
     pub fn finish(mut self, mut put: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<Head> {
         let size_bytes = self.size_bytes;
         let allocated_bytes = self.allocated_bytes;

@@ -33,18 +33,12 @@ fn name(key: &[u8]) -> Option<PropName> {
 }
 
 /// Returns the property's element, or `None` if the node does not have the property.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn get(drive: &Drive, node: NodeId, property: &PropName) -> Result<Option<Canonical>> {
     Ok(raw(drive, node, property)?.and_then(|bytes| stored(&bytes, property)))
 }
 
 /// Returns the stored value without checking it; an empty one if it is damaged. So a listing goes on without
 /// the property, which can be replaced.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn raw(drive: &Drive, node: NodeId, property: &PropName) -> Result<Option<Vec<u8>>> {
     match drive.catalog().xattr(node, &key(property)) {
         Ok(value) => Ok(Some(value)),
@@ -56,18 +50,12 @@ pub(crate) fn raw(drive: &Drive, node: NodeId, property: &PropName) -> Result<Op
 
 /// Returns the names of all dead properties of a node. One of them may equal the name of a live
 /// property.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn names(drive: &Drive, node: NodeId) -> Result<Vec<PropName>> {
     let keys = drive.catalog().xattrs(node)?;
     Ok(keys.iter().filter_map(|key| name(key)).collect())
 }
 
 /// Returns the bytes that all dead properties of a node take, names included.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn bytes(drive: &Drive, node: NodeId) -> Result<usize> {
     let mut bytes = 0;
     for key in drive.catalog().xattrs(node)?.iter().filter(|key| key.starts_with(b"dav.")) {

@@ -140,9 +140,6 @@ impl Service {
 
     /// Returns the entity tag of a folder for a user who may change it, or may only read it. Clients learn of
     /// changed permissions, and of changed rules for visible files, only if the tag is new.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub(crate) fn folder_tag(&self, folder: NodeId, may_write: bool) -> Result<String> {
         let stamps = self.drive.stamps(&[folder])?;
         let permission = if may_write { "w" } else { "r" };
@@ -151,9 +148,6 @@ impl Service {
     }
 
     /// Returns the entity tag of the list of projects.
-    ///
-    /// # Errors
-    /// Errors of the catalogs.
     pub(crate) fn list_tag(&self) -> Result<String> {
         let mut hash = Sha256::new();
         for (project, drive) in self.settings.projects.iter().zip(self.drives.iter()) {

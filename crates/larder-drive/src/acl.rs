@@ -121,9 +121,6 @@ impl Acl {
 
 /// Returns the operations that create `node`, and sets its permissions: the default ACL of the folder applies
 /// to the requested mode, or `umask` if there is none.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn creation(
     catalog: &dyn Catalog,
     to: Location,
@@ -137,9 +134,6 @@ pub(crate) fn creation(
 
 /// Does the same for a door whose clients set no modes. `node` has the mode that it gets without a default
 /// ACL.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn creation_without_mode(
     catalog: &dyn Catalog,
     to: Location,
@@ -174,17 +168,11 @@ pub(crate) fn creation_of_copy(
 }
 
 /// Returns the default ACL of a folder; `None` if it has none.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn default_of(catalog: &dyn Catalog, folder: NodeId) -> Result<Option<Vec<u8>>> {
     existing(catalog.xattr(folder, DEFAULT))
 }
 
 /// Returns the operation that gives the file `to` the ACL of `from`; `None` if that has none.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn copied(catalog: &dyn Catalog, from: NodeId, to: NodeId) -> Result<Option<Op>> {
     Ok(existing(catalog.xattr(from, ACCESS))?.map(|value| set(to, ACCESS, value)))
 }

@@ -38,9 +38,6 @@ pub(crate) struct KnownTimeState {
 
 impl KnownTimeState {
     /// Reads the stored state. Its uptime counts only in the boot in which it was stored.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub(crate) fn load(catalog: &dyn Catalog, clock: &Clock) -> Result<Option<Self>> {
         let record = catalog.record(RawTable::Settings, settings::KNOWN_TIME)?;
         let Some(known) = record.and_then(|bytes| Self::decode(&bytes, uptime_ns(clock))) else {
@@ -94,9 +91,6 @@ pub(crate) struct KnownTime(Mutex<KnownTimeState>);
 impl KnownTime {
     /// Reads the stored record. Without one, known time is the drive's newest change; an empty drive has
     /// nothing to lose and accepts the clock.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub(crate) fn load(parts: &DriveParts) -> Result<Self> {
         let DriveParts { catalog, clock, .. } = parts;
         if let Some(known) = KnownTimeState::load(&**catalog, clock)? {

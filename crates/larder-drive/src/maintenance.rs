@@ -153,9 +153,6 @@ impl Maintenance {
 
     /// Purges old history of the drive, and then collects the garbage of all projects. With `accept_clock`,
     /// the clock is trusted even if it is far ahead of known time.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn collect(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
         let _guard = self.lock.acquire();
         if accept_clock {
@@ -236,9 +233,6 @@ impl Maintenance {
     }
 
     /// Rebuilds the index from the log; with `accept_loss` even if the log contains less than the index.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn rebuild(&self, accept_loss: bool, progress: &dyn Fn(TaskProgress)) -> Result<Rebuilt> {
         let _guard = self.lock.acquire();
         progress(TaskProgress { what: "Rebuilding the index".into(), ..TaskProgress::default() });
@@ -261,9 +255,6 @@ impl Maintenance {
     }
 
     /// Returns the usage of all projects together, and of the log.
-    ///
-    /// # Errors
-    /// Errors of the index and the disk.
     pub fn stats(&self) -> Result<(Usage, log::Stats)> {
         let Counts { nodes, allocated_bytes } = self.projects.counts()?;
         let available_bytes = self.drive.free_bytes()?;

@@ -71,9 +71,6 @@ pub fn ended_mode(node: &Node, is_member: impl FnOnce() -> bool) -> Option<u16> 
 }
 
 /// Returns true if the file `id` has capabilities.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub fn has_capabilities(catalog: &dyn Catalog, id: NodeId) -> Result<bool> {
     Ok(existing(catalog.xattr(id, CAPABILITY))?.is_some())
 }

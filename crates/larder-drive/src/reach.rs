@@ -8,9 +8,6 @@ use std::collections::HashSet;
 
 /// Returns true if the node can be reached from the root. A file of which some names are unknown counts as
 /// reachable while it has any.
-///
-/// # Errors
-/// Returns errors of the index.
 pub fn is_in_tree(catalog: &dyn Catalog, id: NodeId) -> Result<bool> {
     has_path(catalog, id, &mut HashSet::new())
 }
@@ -59,9 +56,6 @@ fn has_name_in_tree(catalog: &dyn Catalog, file: &Node) -> Result<bool> {
 
 /// Returns true if the node was deleted for good, by itself or with a folder above it. The catalog has it
 /// until the next purge, but no door may show it under any path.
-///
-/// # Errors
-/// Returns errors of the index.
 pub fn is_purged(catalog: &dyn Catalog, node: &Node) -> Result<bool> {
     let mut purged = HashSet::from([NodeId::NOWHERE]);
     if node.is_folder() || node.name.is_some() {
@@ -97,9 +91,6 @@ fn is_below_purged(catalog: &dyn Catalog, folder: NodeId, purged: &mut HashSet<N
 
 /// Returns true if the node is `top` or lies below it. A node that is deleted or lies in a cycle is below no
 /// other.
-///
-/// # Errors
-/// Returns errors of the index.
 pub fn is_within(catalog: &dyn Catalog, id: NodeId, top: NodeId) -> Result<bool> {
     Ok(id == top || folders_above(catalog, id)?.contains(&top))
 }

@@ -22,9 +22,6 @@ pub struct Worker<T: Stoppable> {
 
 impl<T: Stoppable + Send + Sync + 'static> Worker<T> {
     /// Calls `run` with `state` on a new thread. `run` must return soon after [`Stoppable::stop`].
-    ///
-    /// # Errors
-    /// Errors from starting a thread.
     pub fn spawn(name: &'static str, state: &Arc<T>, run: impl FnOnce(&T) + Send + 'static) -> Result<Self> {
         let shared = state.clone();
         let run = move || {

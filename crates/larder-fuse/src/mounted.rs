@@ -98,9 +98,6 @@ pub fn spawn(drive: &Arc<Drive>, mountpoint: &Path, options: &FuseOptions) -> Re
 }
 
 /// Serves a mount of `drive` that root made at `mountpoint`, a path without symbolic links.
-///
-/// # Errors
-/// Errors of starting threads.
 pub fn serve_passed(
     drive: &Arc<Drive>,
     passed: PassedMount,
@@ -270,9 +267,6 @@ impl FuseMount {
 
     /// Returns the paths at which the drive is mounted now. None are left after umount(8), although programs
     /// may still use the mount.
-    ///
-    /// # Errors
-    /// Errors of reading the mount table.
     pub fn places(&self) -> Result<Vec<PathBuf>> {
         mountinfo::places(self.device, &self.source).map_err(|e| Error::io("read /proc/self/mountinfo", e))
     }
@@ -312,18 +306,12 @@ impl FuseMount {
     }
 
     /// Commits everything written so far.
-    ///
-    /// # Errors
-    /// Errors of the commit.
     pub fn save(&self) -> Result<()> {
         self.view.mount.sync_all()
     }
 
     /// Unmounts, and commits everything that was written. If processes still use the mount, it disappears at
     /// once, and their requests fail after 2 s.
-    ///
-    /// # Errors
-    /// Errors of the commit.
     pub fn unmount(mut self) -> Result<()> {
         self.end()
     }

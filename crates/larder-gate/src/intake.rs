@@ -21,9 +21,6 @@ const SHORT_BYTES: usize = 4096;
 /// A destination for a body.
 pub trait Sink: Send + 'static {
     /// Writes the next bytes. Blocks. After an error, the sink is dropped.
-    ///
-    /// # Errors
-    /// Those of the sink.
     fn write(&mut self, batch: &[Bytes]) -> Result<()>;
 }
 

@@ -170,9 +170,6 @@ pub trait Origin: Send + Sync {
 
     /// Returns the chunks among `ids` that the server does not have, in the same order. Takes at most
     /// [`ASKED_MAX`](crate::ASKED_MAX) ids.
-    ///
-    /// # Errors
-    /// Only the errors of every call.
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>>;
 
     /// Checks that files can grow by `growth_bytes`, before their chunks are sent. Earlier servers find out
@@ -245,9 +242,6 @@ pub trait Origin: Send + Sync {
 
     /// Waits until there are changes after `after`, or the device has other rules than those of version
     /// `rules`, but at most for `limit`. Returns which of them is the case.
-    ///
-    /// # Errors
-    /// Only the errors of every call.
     fn wait(&self, after: &Cursor, rules: u64, limit: Duration) -> Result<WaitOutcome>;
 
     /// Returns the rules of `device` from the server; with `None` those of this device.

@@ -83,16 +83,10 @@ pub trait ChunkStore: Send + Sync {
     }
 
     /// Returns the ids that the store does not have, in the order of `ids`.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>>;
 
     /// Returns the plain length in bytes of each chunk in `ids`, or `None` for a chunk that the store does
     /// not have.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     fn lengths(&self, ids: &[ChunkId]) -> Result<Vec<Option<u64>>>;
 
     /// Checks that the index works and leads to the chunks. After it failed, and until it is rebuilt, intact
@@ -124,9 +118,6 @@ pub trait ChunkStore: Send + Sync {
     fn lease(&self) -> Lease;
 
     /// Returns about how many more bytes of chunks fit, or `None` if the store is not limited by a disk.
-    ///
-    /// # Errors
-    /// Returns errors of statvfs(2).
     fn available_bytes(&self) -> Result<Option<u64>> {
         Ok(None)
     }

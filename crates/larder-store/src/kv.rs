@@ -20,21 +20,12 @@ pub type KeyValue = (Vec<u8>, Vec<u8>);
 /// [`Kv::apply`] that depend on the same keys.
 pub trait Kv: Send + Sync {
     /// Returns the value of `key`.
-    ///
-    /// # Errors
-    /// Returns errors of the index and the disk.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
     /// Returns up to `limit` pairs in key order whose keys start with `prefix` and are greater than `after`.
-    ///
-    /// # Errors
-    /// Returns errors of the index and the disk.
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>>;
 
     /// Does the same as [`Kv::scan`], but returns only the keys. The log has also those of damaged values.
-    ///
-    /// # Errors
-    /// Returns errors of the index and the disk.
     fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
         Ok(self.scan(prefix, after, limit)?.into_iter().map(|(key, _)| key).collect())
     }
@@ -65,9 +56,6 @@ pub trait Kv: Send + Sync {
     ///
     /// Callers must not hold the lock that serialises [`Kv::apply`], so that concurrent commits share one
     /// sync (group commit).
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     fn wait_durable(&self, position: u64) -> Result<()>;
 
     /// Returns up to `limit` change feed entries after the cursor `after`, and the cursor after the last of

@@ -35,9 +35,6 @@ struct CrawlState {
 
 impl NamespaceCrawler {
     /// Starts at the root of `mirror`. `jitter` returns random numbers, for the pauses after failures.
-    ///
-    /// # Errors
-    /// Returns errors of starting a thread.
     pub(crate) fn start(mirror: Arc<dyn Catalog>, jitter: impl Fn() -> u32 + Send + 'static) -> Result<Self> {
         let state =
             Mutex::new(CrawlState { folders: VecDeque::from([NodeId::ROOT]), ..CrawlState::default() });

@@ -118,9 +118,6 @@ impl<'a> Download<'a> {
     }
 
     /// Copies missing chunks from `old`, an earlier copy of the file. Both usually share most chunks.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub fn take_from(&self, old: &File, file: &File) -> Result<()> {
         let old_bytes = old.metadata().map_err(failed)?.len();
         let missing = std::mem::take(&mut *self.missing.lock());
@@ -146,9 +143,6 @@ impl<'a> Download<'a> {
     }
 
     /// Writes the missing chunks that are among `bodies`.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(crate) fn take_chunks(&self, bodies: &HashMap<ChunkId, Bytes>, file: &File) -> Result<()> {
         let mut outcome = Ok(());
         self.missing.lock().retain(|wanted| match bodies.get(&wanted.id) {

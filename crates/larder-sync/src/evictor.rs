@@ -46,9 +46,6 @@ const HISTORY_MIN_NS: i64 = 60 * 1_000_000_000;
 const CHANGED_MAX: usize = 10_000;
 
 /// Returns the default size limit of a mirror's log in the directory `data`: a part of the disk.
-///
-/// # Errors
-/// Errors from statvfs(3).
 pub fn default_limit_bytes(data: &Path) -> Result<u64> {
     let disk =
         rustix::fs::statvfs(data).map_err(|e| Error::io(format!("statvfs {}", data.display()), e.into()))?;
@@ -120,9 +117,6 @@ impl ProtectedSet {
 impl Evictor {
     /// Starts keeping a mirror within `room`. `jobs` are its maintenance jobs; history is kept for
     /// `history_ns` if there is space.
-    ///
-    /// # Errors
-    /// Errors from starting a thread.
     pub fn start(room: Arc<Capacity>, jobs: &Maintenance, history_ns: i64) -> Result<Self> {
         let Maintenance { drive, store, catalog, lock, .. } = jobs.clone();
         let evicting = Arc::new(EvictionTask { room, store, catalog, drive, lock, history_ns });

@@ -51,9 +51,6 @@ struct FollowTask {
 
 impl FeedFollower {
     /// Starts applying the changes of the server to the drive.
-    ///
-    /// # Errors
-    /// Returns errors of starting a thread.
     pub fn start(parts: SyncParts) -> Result<Self> {
         let SyncParts { drive, mirror, origin, actor } = parts;
         let weak = Arc::downgrade(&drive);

@@ -182,9 +182,6 @@ impl ScanQueue {
 
 impl Pinner {
     /// Starts fetching the files that the rules of `drive` pin. Returns `None` if it has no rules.
-    ///
-    /// # Errors
-    /// Returns errors of starting a thread.
     pub fn start(drive: Arc<Drive>) -> Result<Option<Self>> {
         let Some(placements) = drive.placements().cloned() else { return Ok(None) };
         let queue = Arc::new(ScanQueue::new());

@@ -27,9 +27,6 @@ impl SharedIds {
     }
 
     /// Takes a block of ids. If none is free, `new_range` requests another range.
-    ///
-    /// # Errors
-    /// Errors of `new_range` and of the disk.
     pub(crate) fn take(&self, random: u64, new_range: impl FnOnce() -> Result<u32>) -> Result<Range<u64>> {
         let _lock = self.lock()?;
         let saved = match std::fs::read(self.0.join(FILE)) {
@@ -47,9 +44,6 @@ impl SharedIds {
 
     /// Takes no more ids from the present range. If this device or the server was restored from a backup,
     /// they may be in use.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(crate) fn forget(&self) -> Result<()> {
         let _lock = self.lock()?;
         self.disk().replace(FILE, FORGOTTEN)

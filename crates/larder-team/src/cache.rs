@@ -22,9 +22,6 @@ impl<K: Eq + Hash, V: Clone> Cache<K, V> {
     /// Returns the value for `key`, and calls `read` on a cache miss. `version` is the access version that
     /// the caller got before this call. `None` is not cached: unauthenticated requests could fill the cache
     /// with it.
-    ///
-    /// # Errors
-    /// Errors of `read`.
     pub(crate) fn find<Q>(
         &self,
         key: &Q,

@@ -47,9 +47,6 @@ impl Team {
     /// Removes events of the audit log, answers to repeated requests, and invitations that have ended.
     /// Returns false if some may be left: one user can create millions of them in an hour. Then call it again
     /// after a pause.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn remove_ended_records(&self) -> Result<bool> {
         let mut are_all_removed = true;
         for table in ENDING {

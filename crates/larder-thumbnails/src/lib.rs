@@ -69,9 +69,6 @@ impl Edge {
 /// Encrypts what is stored: the content of an encrypted drive must not be readable in its thumbnails.
 pub trait ThumbnailCipher: Send + Sync {
     /// Seals `plain` under `name`.
-    ///
-    /// # Errors
-    /// Errors of the store that has the key.
     fn seal(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>>;
 
     /// Returns what was sealed under `name`, or `None` for anything else.
@@ -90,9 +87,6 @@ pub trait Content {
     fn size_bytes(&self) -> u64;
 
     /// Returns some bytes from `offset` on, at least one before the end.
-    ///
-    /// # Errors
-    /// Errors of the store.
     fn read(&self, offset: u64) -> Result<Bytes>;
 }
 

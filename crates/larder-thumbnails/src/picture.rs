@@ -30,9 +30,6 @@ pub(crate) fn is_known(start: &[u8]) -> bool {
 }
 
 /// Returns a picture whose longer side has at most the length of `edge`, upright, as JPEG or PNG.
-///
-/// # Errors
-/// Errors of the decoders.
 pub(crate) fn small(content: &[u8], edge: Edge) -> Result<Vec<u8>, Box<dyn Error>> {
     let is_jpeg = image::guess_format(content)? == ImageFormat::Jpeg;
     let Decoded { pixels, orientation, profile } =

@@ -33,9 +33,6 @@ pub(crate) fn command(task: &str) -> Command {
 }
 
 /// Returns a thumbnail of a picture that `feed` writes, or `None` if the process could not make one.
-///
-/// # Errors
-/// Errors of `feed`, and of starting a process.
 pub(crate) fn paint(edge: Edge, feed: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<Option<Vec<u8>>> {
     let mut command = command(&edge.pixels().to_string());
     let started = command.stdin(Stdio::piped()).spawn();
@@ -62,17 +59,11 @@ pub(crate) fn send(content: &dyn Content, to: &mut dyn Write) -> Result<()> {
 }
 
 /// Writes bytes to a process.
-///
-/// # Errors
-/// Errors of the pipe.
 pub(crate) fn write(bytes: &[u8], to: &mut dyn Write) -> Result<()> {
     to.write_all(bytes).map_err(|e| Error::io("making a thumbnail", e))
 }
 
 /// Returns what a process writes until it ends, or `None` if it fails.
-///
-/// # Errors
-/// Errors of the pipe.
 pub(crate) fn output(mut painter: Painter) -> Result<Option<Vec<u8>>> {
     let failed = |e| Error::io("making a thumbnail", e);
     let mut made = Vec::new();

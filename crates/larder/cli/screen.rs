@@ -23,9 +23,6 @@ const CLEAR_BELOW: &str = "\x1b[J";
 
 /// Prints what `ask` returns each second until the output is closed: with `as_json` in one line, otherwise as
 /// the text that `shown` makes of it. On a terminal, `shown` gets how many rows fit there.
-///
-/// # Errors
-/// Errors of `ask` and `shown`, and of the output.
 pub fn follow(
     as_json: bool,
     ask: impl Fn() -> Result<Value>,

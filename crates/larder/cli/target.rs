@@ -211,9 +211,6 @@ pub fn mounted() -> Result<Vec<(PathBuf, PathBuf)>> {
 }
 
 /// Does the same for all mounts that this user can ask, also for those of local drives.
-///
-/// # Errors
-/// Errors from reading the mount table.
 pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
     let mut all: Vec<_> = mount_table::list()?.into_iter().map(|mount| (mount.source, mount.dir)).collect();
     all.sort_unstable();
@@ -223,9 +220,6 @@ pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
 }
 
 /// Calls `act` for each drive, also after one has failed.
-///
-/// # Errors
-/// The errors of all drives in one, with the kind and the advice of the first.
 pub fn for_each_drive<T>(drives: Vec<T>, act: impl FnMut(T) -> Result<()>) -> Result<()> {
     let errors: Vec<Error> = drives.into_iter().map(act).filter_map(Result::err).collect();
     let Some(first) = errors.first() else { return Ok(()) };

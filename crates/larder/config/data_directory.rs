@@ -19,9 +19,6 @@ pub const ORIGIN: &str = "origin.json";
 const BEFORE_DRIVE: [&str; 3] = ["lost+found", ORIGIN, "lock"];
 
 /// Creates a data directory that only this user can read, because it holds the files of all users.
-///
-/// # Errors
-/// Errors from mkdir(2) and fsync(2).
 pub fn make_private(data: &Path) -> Result<()> {
     Disk::new(data.to_owned(), None).make_root().map_err(|error| error.about(data.display()))
 }
@@ -83,9 +80,6 @@ pub fn save_json(folder: &Disk, name: &str, value: &impl Serialize) -> Result<()
 }
 
 /// Returns true if `data` holds files, but no drive.
-///
-/// # Errors
-/// Errors from reading the directory.
 pub fn holds_others(data: &Path) -> std::io::Result<bool> {
     let is_other = |entry: std::fs::DirEntry| !BEFORE_DRIVE.iter().any(|name| entry.file_name() == *name);
     let has_others = std::fs::read_dir(data)?.any(|entry| entry.is_ok_and(is_other));

@@ -141,18 +141,12 @@ pub fn ask_running(settings: &StoreSettings, request: &ControlRequest) -> Result
 }
 
 /// Returns true if a process has the drive open and takes commands.
-///
-/// # Errors
-/// Errors from connecting to it.
 pub fn is_served(settings: &StoreSettings) -> Result<bool> {
     connect(settings).map(|stream| stream.is_some())
 }
 
 /// Passes events of the process that has the drive open to `on_event`, until that returns false. Returns
 /// `None` if there is no such process.
-///
-/// # Errors
-/// Errors of the request.
 pub fn listen(
     settings: &StoreSettings,
     request: &ControlRequest,
@@ -165,9 +159,6 @@ pub fn listen(
 
 /// Does the same as [`ask_running`], but waits for a process that is starting or shutting down, and looks
 /// again if the process dies before it answers. The request must do no harm if it is carried out twice.
-///
-/// # Errors
-/// Errors of the request.
 pub fn ask_lasting(settings: &StoreSettings, request: &ControlRequest) -> Result<Option<Value>> {
     let started = tick();
     loop {

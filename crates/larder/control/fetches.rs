@@ -218,9 +218,6 @@ pub fn order(drive: &Drive, order: FetchOrder, scope: TransferScope) -> Result<O
 }
 
 /// Returns the fetches at and below `top`; `None` if the drive mirrors no server.
-///
-/// # Errors
-/// Errors of the index.
 pub fn transfers(drive: &Drive, top: NodeId) -> Result<Option<Transfers>> {
     let Some(fetch) = drive.fetching() else { return Ok(None) };
     let report = fetch.report((top != NodeId::ROOT).then_some(top))?;
@@ -235,9 +232,6 @@ pub fn transfers(drive: &Drive, top: NodeId) -> Result<Option<Transfers>> {
 }
 
 /// Returns the fetches at and below `top`.
-///
-/// # Errors
-/// Errors of the index.
 pub fn below(drive: &Drive, top: &DrivePath) -> Result<Vec<FetchProgress>> {
     let Some(fetch) = drive.fetching() else { return Ok(Vec::new()) };
     let top = if top.is_root() { None } else { Some(drive.resolve(top)?.id) };

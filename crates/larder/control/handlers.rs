@@ -87,9 +87,6 @@ impl Operator {
     }
 
     /// Executes `request`. Blocks.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn execute(&self, request: ControlRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
         let drive = self.drive();
         let opened = &self.opened;
@@ -233,9 +230,6 @@ impl Operator {
 
     /// Sends what a server does not have yet, before this process ends. Returns what is left after
     /// [`SEND_WAIT`], or sooner if the server cannot be reached.
-    ///
-    /// # Errors
-    /// Errors of the index.
     pub fn finish(&self) -> Result<Unsent> {
         let Some(sync) = self.opened.sync() else { return Ok(Unsent::default()) };
         let UnsentFiles { changes, files, bytes } = sync.pusher.finish(SEND_WAIT)?;

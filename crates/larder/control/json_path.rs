@@ -16,9 +16,6 @@ enum JsonPath {
 }
 
 /// Writes a path.
-///
-/// # Errors
-/// Errors of the serializer.
 pub fn serialize<S: Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
     match path.to_str() {
         Some(text) => to.serialize_str(text),
@@ -27,9 +24,6 @@ pub fn serialize<S: Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
 }
 
 /// Reads what [`serialize`] has written.
-///
-/// # Errors
-/// Errors of the deserializer.
 pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<PathBuf, D::Error> {
     Ok(match JsonPath::deserialize(from)? {
         JsonPath::Text(text) => text.into(),
@@ -38,17 +32,11 @@ pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<PathBuf, D::Err
 }
 
 /// Writes a path as text for people.
-///
-/// # Errors
-/// Errors of the serializer.
 pub fn shown<S: Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(&path.display())
 }
 
 /// Does the same for several paths.
-///
-/// # Errors
-/// Errors of the serializer.
 pub fn all_shown<S: Serializer>(paths: &[PathBuf], to: S) -> Result<S::Ok, S::Error> {
     to.collect_seq(paths.iter().map(|path| path.display().to_string()))
 }

@@ -87,9 +87,6 @@ impl Operator {
     }
 
     /// Returns the limits of `who`, or all limits.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn limits(&self, who: Option<&LimitedAccount>) -> Result<LimitsAnswer> {
         let table = match self.limiter() {
             Some(limiter) => limiter.table(),
@@ -173,9 +170,6 @@ impl Operator {
 
     /// Removes the limits of users and devices that no longer exist. Devices can be removed through the
     /// server, too, by themselves or by their users.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn forget_gone_limits(&self) -> Result<()> {
         if self.opened().sync().is_some() {
             // A device has limits for files only.

@@ -264,9 +264,6 @@ impl ControlReply {
 }
 
 /// Encodes an answer for [`ControlReply::Done`].
-///
-/// # Errors
-/// The error of the request.
 pub fn encoded(answer: Result<impl Serialize>) -> Result<Value> {
     serde_json::to_value(answer?).map_err(|e| Error::internal("the answer cannot be encoded").with_source(e))
 }

@@ -32,9 +32,6 @@ pub fn data_directory(server: &str, place: &str, dir: &Path) -> Option<PathBuf> 
 }
 
 /// Notes in the data directory which local folder it is for.
-///
-/// # Errors
-/// Errors of the disk.
 pub fn note(data: &Path, dir: &Path) -> Result<()> {
     save_json(&Disk::new(data.to_owned(), None), FILE, &PublishedFolder(dir.to_owned()))
 }

@@ -91,9 +91,6 @@ impl<'a> RulesEditor<'a> {
     }
 
     /// Returns the rules. Those of this device are available offline, too.
-    ///
-    /// # Errors
-    /// Errors from asking the server about another device.
     pub fn shown(&self) -> Result<RulesAnswer> {
         let own = self.drive.placements().filter(|_| self.id.is_none() && self.sync.is_some());
         Ok(shown(&own.map_or_else(|| self.read(), |own| Ok(own.current().ruled.clone()))?))

@@ -55,9 +55,6 @@ pub fn socket_path(data: &Path) -> PathBuf {
 
 /// Listens on the socket. The caller must hold the lock of the data directory: an existing socket is then a
 /// leftover, and is replaced.
-///
-/// # Errors
-/// Errors from bind(2).
 pub fn listen(data: &Path) -> Result<UnixListener> {
     let path = socket_path(data);
     let failed = |e| Error::io(format!("socket {}", path.display()), e);

@@ -208,9 +208,6 @@ pub struct BrokenLock {
 
 impl Operator {
     /// Returns the state of the drive.
-    ///
-    /// # Errors
-    /// Errors of the index and the disk.
     pub fn status(&self) -> Result<StatusAnswer> {
         let usage = self.drive().usage_seen_by(SeenBy::Payer)?;
         let daemon = self.daemon();

@@ -206,9 +206,6 @@ pub fn scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
 }
 
 /// Returns storage statistics.
-///
-/// # Errors
-/// Errors of the index and the disk.
 pub fn stats(maintenance: &Maintenance) -> Result<StatsAnswer> {
     let (usage, stats) = maintenance.stats()?;
     Ok(StatsAnswer {

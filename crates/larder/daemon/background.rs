@@ -23,9 +23,6 @@ pub fn is_child() -> bool {
 }
 
 /// Starts the child and waits until it is ready or has exited.
-///
-/// # Errors
-/// Errors from starting a process and from reading its output.
 pub fn start() -> Result<ExitCode> {
     let failed = |e| Error::io("going to the background", e);
     let program = std::env::current_exe().map_err(failed)?;
@@ -63,9 +60,6 @@ pub fn detach() {
 
 /// Closes the pipe to the parent, which then returns. From then on the child logs to the file `log`. Call it
 /// in the child, once it is ready.
-///
-/// # Errors
-/// Errors from opening the log.
 pub fn detach_from_parent(log: &Path) -> Result<()> {
     let failed = |e| Error::io(format!("log {}", log.display()), e);
     let file = File::options().create(true).append(true).open(log).map_err(failed)?;

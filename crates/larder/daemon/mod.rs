@@ -32,9 +32,6 @@ pub fn start(plan: DaemonPlan, in_background: bool) -> Result<ExitCode> {
 }
 
 /// Does the same for any `work` that reports its start by [`ready::Ready`].
-///
-/// # Errors
-/// Errors from starting the child, and of the work.
 pub fn start_work(in_background: bool, work: impl FnOnce() -> Result<()>) -> Result<ExitCode> {
     if in_background && !background::is_child() {
         return background::start();

@@ -42,9 +42,6 @@ pub struct Ready {
 impl Ready {
     /// Prints the facts, notifies systemd, and detaches a background process from its parent. The first
     /// start of a server at a desktop also opens the web app.
-    ///
-    /// # Errors
-    /// Errors from opening the log of a background process.
     pub fn announce(&self, as_json: bool) -> Result<()> {
         let lines = if as_json {
             vec![self.json().to_string()]

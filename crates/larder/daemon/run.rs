@@ -76,9 +76,6 @@ pub struct MountPlan {
 }
 
 /// Runs `plan` until a signal arrives, or until its mount is gone.
-///
-/// # Errors
-/// Errors from starting and from shutting down.
 pub fn run(plan: DaemonPlan) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

@@ -26,9 +26,6 @@ pub struct Signals {
 
 impl Signals {
     /// Handles signals from now on.
-    ///
-    /// # Errors
-    /// Errors from installing the handlers.
     pub fn listen() -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|e| Error::io("starting a thread", e))?;

@@ -82,9 +82,6 @@ impl MountEntry {
 }
 
 /// Returns the mounts with a trusted source, the newest last.
-///
-/// # Errors
-/// Errors from reading /proc/self/mounts.
 pub fn list() -> Result<Vec<MountEntry>> {
     let mut listed = all()?;
     listed.retain(MountEntry::is_trusted);
@@ -92,18 +89,12 @@ pub fn list() -> Result<Vec<MountEntry>> {
 }
 
 /// Returns the Larder mounts of all users, the newest last. Their sources are not to be trusted.
-///
-/// # Errors
-/// Errors from reading /proc/self/mounts.
 pub fn all() -> Result<Vec<MountEntry>> {
     let table = std::fs::read("/proc/self/mounts").map_err(|e| Error::io("/proc/self/mounts", e))?;
     Ok(parse(&table))
 }
 
 /// Returns the Larder mounts of all users that no other Larder mount covers.
-///
-/// # Errors
-/// Errors from reading /proc/self/mounts.
 pub fn on_top() -> Result<Vec<MountEntry>> {
     let mut listed = all()?;
     listed.reverse();
@@ -123,9 +114,6 @@ pub fn abandoned(data: &Path) -> Vec<MountEntry> {
 
 /// Returns the oldest mount of the drive in `data` whose process lives. A mount that does not respond takes
 /// 2 s.
-///
-/// # Errors
-/// Errors from reading /proc/self/mounts.
 pub fn live(data: &Path) -> Result<Option<MountEntry>> {
     let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
     let data = real(data);
@@ -134,9 +122,6 @@ pub fn live(data: &Path) -> Result<Option<MountEntry>> {
 }
 
 /// Returns the newest mount at `dir`, regardless of the user who made it. `dir` may contain symlinks.
-///
-/// # Errors
-/// Errors from reading the mount table.
 pub fn at(dir: &Path) -> Result<Option<MountEntry>> {
     let mut listed = all()?;
     listed.reverse();

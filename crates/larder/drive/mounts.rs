@@ -213,9 +213,6 @@ impl Mounts {
     }
 
     /// Unmounts the drive, of which `dir` is the last mount point. Returns false if it is not mounted there.
-    ///
-    /// # Errors
-    /// Errors from committing what was written.
     pub fn remove(&self, dir: &Path) -> Result<bool> {
         let mut held = self.held.lock();
         if held.is_leaving {
@@ -232,17 +229,11 @@ impl Mounts {
     }
 
     /// Commits everything that was written through the mount so far.
-    ///
-    /// # Errors
-    /// Errors from committing.
     pub fn save(&self) -> Result<()> {
         self.held.lock().mount.as_ref().map_or(Ok(()), FuseMount::save)
     }
 
     /// Unmounts the drive, and accepts no more mounts. Returns once everything that was written is committed.
-    ///
-    /// # Errors
-    /// Errors from committing.
     pub fn end(&self) -> Result<()> {
         let mut held = self.held.lock();
         held.is_ending = true;
@@ -258,9 +249,6 @@ impl Mounts {
 }
 
 /// Creates the folder for a mount, unless it exists.
-///
-/// # Errors
-/// Errors from creating it.
 pub fn make_mount_point(dir: &Path) -> Result<()> {
     // Looking at a folder that exists could wait for its process, or for this very mount.
     match std::fs::create_dir(dir) {

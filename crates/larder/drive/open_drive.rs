@@ -176,9 +176,6 @@ impl OpenDrive {
     }
 
     /// Purges old history of all projects, and then collects garbage, as [`Maintenance::collect`] does.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn collect(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
         if !self.maintenance.projects.has_others()? {
             return self.maintenance.collect(accept_clock, progress);
@@ -234,9 +231,6 @@ impl OpenDrive {
 
     /// Prepares a drive that no server serves for files whose content only devices have. A server is always
     /// prepared.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn fetch_held(&self) -> Result<()> {
         if self.sync.is_none() && HeldContent::is_any(self.drive.catalog())? {
             self.team()?;
@@ -282,9 +276,6 @@ impl OpenDrive {
     }
 
     /// Makes all data durable and closes the store.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub fn close(&self) -> Result<()> {
         self.stop_waiting();
         self.store.close()

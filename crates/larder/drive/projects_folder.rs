@@ -82,9 +82,6 @@ impl ProjectsFolder {
     }
 
     /// Returns the mounts of all users in the folder.
-    ///
-    /// # Errors
-    /// Errors from reading the mount table.
     pub fn mounts(&self) -> Result<Vec<MountEntry>> {
         let mut mounts = mount_table::on_top()?;
         mounts.retain(|mount| mount.dir.parent() == Some(self.path.as_path()));
@@ -93,9 +90,6 @@ impl ProjectsFolder {
     }
 
     /// Makes the folder an ordinary one again. Its projects must be unmounted.
-    ///
-    /// # Errors
-    /// Errors of the disk and of umount(2).
     pub fn clear(&self) -> Result<()> {
         let mark = self.mark();
         match std::fs::remove_file(&mark) {

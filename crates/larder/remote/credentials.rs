@@ -79,9 +79,6 @@ impl RegisteredServer {
     }
 
     /// Saves the log-in in place of an earlier one at this server.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub fn remember(&self) -> Result<()> {
         self.save(&Self::path(&self.url)?)
     }
@@ -116,9 +113,6 @@ impl RegisteredServer {
     }
 
     /// Deletes the saved login.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub fn forget(&self) -> Result<()> {
         self.end_session();
         let path = Self::path(&self.url)?;

@@ -67,9 +67,6 @@ pub struct DirectServer(JoinHandle<()>);
 impl DirectServer {
     /// Listens at `port`, or at any free port for 0. Keeps a certificate in the directory `data`. Must run on
     /// a tokio runtime.
-    ///
-    /// # Errors
-    /// Errors from listening, and of the disk.
     pub fn start(data: &Path, port: u16, parts: DirectParts) -> Result<Self> {
         let failed = |e| Error::io(format!("--direct-port {port}"), e);
         let listener = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).map_err(failed)?;

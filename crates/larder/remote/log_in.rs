@@ -37,9 +37,6 @@ pub struct LogIn {
 /// The questions to the user. Each is asked only if its answer is needed.
 pub trait Questions {
     /// Returns true if the user trusts the certificate with this fingerprint, which `server` has shown.
-    ///
-    /// # Errors
-    /// Errors from asking.
     fn trusts(&self, server: &str, fingerprint: &str) -> Result<bool>;
 
     /// Returns the name of the user at `server`.

@@ -47,9 +47,6 @@ impl KnownProjects {
     }
 
     /// Saves the list in `folder`.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub fn save(&self, folder: &Path) -> Result<()> {
         save_json(&Disk::new(folder.to_owned(), None), KNOWN, self)
     }
@@ -97,9 +94,6 @@ impl ProjectFollower {
     }
 
     /// Starts to ask each minute, the first time in a minute.
-    ///
-    /// # Errors
-    /// Errors from starting a thread.
     pub fn start(self: &Arc<Self>) -> Result<Worker<Self>> {
         Worker::spawn("larder-projects", self, Self::run)
     }

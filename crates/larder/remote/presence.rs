@@ -33,9 +33,6 @@ struct SavedSession {
 
 impl RegisteredServer {
     /// Makes a call of the REST API: as this device, or in a session of its user.
-    ///
-    /// # Errors
-    /// Errors of the call, and from reaching the server.
     pub fn call(&self, call: &RestCall, session: Option<&Session>) -> Result<Value> {
         let credentials = session.map_or(Credentials::Token(&self.token), Credentials::Session);
         let connection = self.connection_with(&credentials)?;

@@ -165,9 +165,6 @@ impl RemoteSession {
 
     /// Lets readers in the same network fetch the files of the published folder from this machine, at `port`.
     /// The directory `data` keeps a certificate. Must run on a tokio runtime.
-    ///
-    /// # Errors
-    /// Errors from listening, and of the disk.
     pub fn serve_directly(&self, data: &Path, port: u16) -> Result<()> {
         let Some(publication) = self.publication.get() else { return Ok(()) };
         let meter = BandwidthMeter::new(self.limiter.top().clone(), self.limiter.accounts().clone());

@@ -66,9 +66,6 @@ pub(crate) struct EventReader {
 
 impl EventReader {
     /// Creates a reader for `caller`, who has entered the project. The rules of the caller's device apply.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub(crate) fn new(api: &Api, caller: &Caller, entered: &ProjectHandle) -> Result<Self> {
         let device_call = Call {
             route: Route::News,
@@ -225,9 +222,6 @@ impl EventFeed {
     }
 
     /// Returns the next events, and moves the position after them.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub(super) async fn next(&mut self) -> Result<Arc<EventPage>> {
         let page = self.page().await?;
         self.at = page.next.clone();

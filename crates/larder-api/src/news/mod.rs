@@ -76,9 +76,6 @@ impl News {
 
     /// Returns the end of the feed of `drive`, which is the project's. The result stays the same between two
     /// commits, although the log grows with each log-in. So members who begin there can share pages.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     fn feed_end(&self, drive: &Drive) -> Result<Cursor> {
         // Counted first: after a commit in between, the end is read again.
         let commits = *self.commits.borrow();

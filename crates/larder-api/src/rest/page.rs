@@ -86,9 +86,6 @@ impl<'a> Section<'a> {
     }
 
     /// Returns the `next_cursor` for the place where the next page begins.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub(super) fn sealed(&self, next: Option<&[u8]>) -> Result<Option<String>> {
         next.map(|next| Ok(self.call.team.sealer()?.seal(&self.context, next))).transpose()
     }
@@ -104,9 +101,6 @@ impl<'a> Section<'a> {
     }
 
     /// Reads records until the page is full, and returns it. `shown` makes an entry of a record.
-    ///
-    /// # Errors
-    /// Errors of `read` and `shown`.
     pub(super) fn fill<T, S: Serialize>(
         self,
         read: impl Fn(Option<&RecordCursor>, usize) -> Result<RecordPage<T>>,
@@ -133,9 +127,6 @@ impl<'a> Section<'a> {
 
     /// Does the same for a short list, which was read as a whole. The entries are sorted by `key`, which is
     /// unique. So a page begins after the last one even if that entry is gone.
-    ///
-    /// # Errors
-    /// Errors of `shown`.
     pub(super) fn fill_from<T: Clone, S: Serialize>(
         self,
         mut all: Vec<T>,

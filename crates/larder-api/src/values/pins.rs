@@ -36,9 +36,6 @@ pub(super) struct DevicePins {
 impl DevicePins {
     /// Reads the rules that the devices of the caller's user have in the project of `drive`. Credentials for
     /// one project learn no names of devices.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub(super) fn read(team: &Team, drive: &Drive, caller: &Caller) -> Result<Self> {
         let mut pins = Self::default();
         if caller.must_open_all_projects().is_err() {

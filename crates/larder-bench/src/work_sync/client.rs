@@ -42,9 +42,6 @@ pub struct Run {
 
 impl Client {
     /// Prepares the program `name` with an empty folder. Returns `None` if it is not installed.
-    ///
-    /// # Errors
-    /// Errors from the server and of the disk.
     pub fn new(options: &Options, name: &'static str, server: &Server) -> io::Result<Option<Client>> {
         let program = match name {
             "larder" => Some(options.larder.clone()),

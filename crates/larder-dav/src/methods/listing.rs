@@ -101,9 +101,6 @@ pub(crate) fn single(call: &DavCall, name: &Name, file: &Node, about: &str) -> B
 
 /// Describes where the content of a file is, if devices have published it; otherwise returns an empty text.
 /// Strangers do not learn the names of the devices. All files of a page share `states`.
-///
-/// # Errors
-/// Errors of the store.
 pub(crate) fn place_of(
     drive: &Drive,
     states: &HeldStates,

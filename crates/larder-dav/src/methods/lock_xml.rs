@@ -64,9 +64,6 @@ impl Discovery {
     }
 
     /// Returns the locks that cover `node`, ordered by token.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub(crate) fn locks_on(&mut self, node: &Node) -> Result<Vec<Arc<VisibleLock>>> {
         let drive = &self.service.drive;
         let own = drive.locks().on(node.id, &self.user, SHOWN_MAX);
@@ -164,9 +161,6 @@ impl VisibleLock {
 }
 
 /// Returns the URL path of a locked node, or a part of it that is longer than [`ROOT_MAX_BYTES`].
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn root_href(service: &Service, root: NodeId) -> Result<Vec<u8>> {
     let node = service.drive.node(root)?;
     let parent = if node.is_folder() { node.id } else { node.parent };
@@ -180,9 +174,6 @@ pub(crate) fn root_href(service: &Service, root: NodeId) -> Result<Vec<u8>> {
 
 /// Returns the answer to a LOCK of the resource at `href`: the lock as the property
 /// `lockdiscovery`. Source: RFC 4918 § 9.10.1.
-///
-/// # Errors
-/// Returns errors of the catalog.
 pub(crate) fn answer(service: &Service, lock: &Lock, node: &Node, href: &[u8]) -> Result<Bytes> {
     let mut out = XmlWriter::document(1024);
     out.open_with("D:prop", [("D".into(), DAV)].into_iter());

@@ -43,9 +43,6 @@ pub(crate) fn not_allowed(call: &DavCall) -> Failure {
 }
 
 /// Returns the value of Allow.
-///
-/// # Errors
-/// Errors of resolving the URL.
 pub(crate) async fn allowed(call: &Arc<DavCall>) -> Result<HeaderValue, Failure> {
     if call.service.history().is_some() {
         return Ok(HeaderValue::from_static(HISTORY));

@@ -214,9 +214,6 @@ enum Kind {
 pub(crate) trait Entries: Send + 'static {
     /// Begins the response element of the next resource, unless it is hidden from clients. Returns false at
     /// the end.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     fn begin(&mut self, responses: &mut Responses) -> Result<bool>;
 }
 

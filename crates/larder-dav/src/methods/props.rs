@@ -287,9 +287,6 @@ pub(crate) struct ContentPlaces {
 
 impl ContentPlaces {
     /// Writes how much of a file is at the server, or for [`LiveProp::HeldBy`] which devices have it.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub(crate) fn write(
         &mut self,
         live: LiveProp,

@@ -170,9 +170,6 @@ async fn store(
 }
 
 /// Receives the body of a new file.
-///
-/// # Errors
-/// As for PUT.
 pub(crate) async fn receive_new(
     call: &DavCall,
     body: Incoming,
@@ -310,9 +307,6 @@ impl UploadState {
     }
 
     /// Returns the content, which is complete.
-    ///
-    /// # Errors
-    /// Errors from the drive.
     pub(crate) fn seal(self) -> Result<SealedUpload> {
         self.upload.seal()
     }

@@ -196,9 +196,6 @@ impl Responses {
 
     /// Continues the current response element. Returns false if the batch is full; the element may then be
     /// incomplete.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub(crate) fn resume(&mut self) -> Result<bool> {
         let Some(mut entry) = self.entry.take() else { return Ok(self.out.len() < BATCH_BYTES) };
         let asked = self.asked.clone();

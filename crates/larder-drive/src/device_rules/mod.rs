@@ -77,9 +77,6 @@ pub struct Subtree<'a> {
 impl Subtree<'_> {
     /// Calls `visit` for the node if it is not a folder; otherwise for every node below it that is not a
     /// folder and that the catalog shows. Skips folders for which `opens` returns false.
-    ///
-    /// # Errors
-    /// Errors from the catalog and from `visit`.
     pub fn each(
         self,
         opens: impl Fn(&DrivePath) -> bool,
@@ -128,9 +125,6 @@ impl Placements {
     }
 
     /// Returns the placement of a node at its present path in `catalog`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn decide(&self, catalog: &dyn Catalog, node: &Node) -> Result<Decision> {
         let path = NodePath::find(catalog, node)?.path();
         Ok(self.current().decide(&path, node.kind))
@@ -147,9 +141,6 @@ impl Placements {
     }
 
     /// Returns the files in `known` of which at least one name is pinned.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn pinned(&self, known: &dyn Catalog) -> Result<HashSet<NodeId>> {
         let device_rules = self.current();
         let mut pinned = HashSet::new();

@@ -9,17 +9,11 @@ pub struct NodePath(Vec<Name>);
 
 impl NodePath {
     /// Returns the place of `folder`. For a deleted folder, only the names that are left of its path.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn of_folder(catalog: &dyn Catalog, folder: NodeId) -> Result<Self> {
         Ok(Self(Self::folders(catalog, folder)?.into_iter().map(|(_, name)| name).collect()))
     }
 
     /// Returns the folders from the root, exclusive, down to `folder`, each with its name.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn folders(catalog: &dyn Catalog, folder: NodeId) -> Result<Vec<(NodeId, Name)>> {
         let mut folders = Vec::new();
         let mut at = folder;
@@ -34,9 +28,6 @@ impl NodePath {
     }
 
     /// Returns the place of `node` under the last name that it got.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn find(catalog: &dyn Catalog, node: &Node) -> Result<Self> {
         if node.id == NodeId::ROOT {
             return Ok(Self(Vec::new()));

@@ -13,9 +13,6 @@ const FAVOURITES_MAX: usize = 1000;
 
 impl Drive {
     /// Returns the nodes that `user` has marked, by their ids: at most 1,000. Some may be deleted since.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn favourites(&self, user: &str) -> Result<Vec<NodeId>> {
         let start = keys_of(user);
         let marks =
@@ -25,9 +22,6 @@ impl Drive {
     }
 
     /// Returns true if `user` has marked the node.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn is_favourite(&self, user: &str, node: NodeId) -> Result<bool> {
         Ok(self.catalog().record(RawTable::Favourites, &key(user, node))?.is_some())
     }
@@ -62,9 +56,6 @@ impl Drive {
     }
 
     /// Removes all marks of a user who has left the project.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn forget_favourites(&self, user: &str) -> Result<()> {
         loop {
             let marks = self.favourites(user)?;

@@ -37,9 +37,6 @@ impl LocalState {
 
 impl Drive {
     /// Returns true if the outbox of this device has changes of the node.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub fn is_unsent(&self, id: NodeId) -> Result<bool> {
         self.catalog().outbox().map_or(Ok(false), |outbox| outbox.is_queued(id))
     }
@@ -53,17 +50,11 @@ impl Drive {
     }
 
     /// Returns true if a node lost its last name at the server and not on this device.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub(crate) fn is_removed_at_server(&self, id: NodeId) -> Result<bool> {
         self.catalog().outbox().map_or(Ok(false), |outbox| outbox.is_removed_at_server(id))
     }
 
     /// Returns the state of `node` and the percentage of its bytes that are here. 100 means all of them.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub fn local_state(&self, node: &Node) -> Result<(LocalState, u64)> {
         if self.unsaved().has(node.id) {
             return Ok((LocalState::NotStored, 100));

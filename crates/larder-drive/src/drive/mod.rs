@@ -120,9 +120,6 @@ pub struct Drive {
 
 impl Drive {
     /// Opens a drive over `parts`.
-    ///
-    /// # Errors
-    /// Returns errors of reading the lock table and the known time.
     pub fn open(parts: DriveParts, settings: DriveSettings) -> Result<Arc<Self>> {
         Self::open_with(parts, settings, None, None)
     }

@@ -38,9 +38,6 @@ impl Drive {
     /// chunks, known time, the locks of large copies, the limits of sorted folders, the turns in which hashes
     /// are computed, and the memory for searches. Locks, files in use and subscribers belong to each project.
     /// So a project must have only one drive: a second one would not know its files in use.
-    ///
-    /// # Errors
-    /// Returns errors of reading the lock table.
     pub fn beside(&self, parts: DriveParts, settings: ProjectSettings) -> Result<Arc<Self>> {
         let ProjectSettings { history_ns, shared_quota } = settings;
         let shared = SharedDriveState {

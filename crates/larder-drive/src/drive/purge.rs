@@ -30,17 +30,11 @@ pub struct Purged {
 impl Drive {
     /// Drops history that is older than [`Drive::history_ns`] and that no reader uses. The next garbage
     /// collection removes its chunks.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn purge_history(&self) -> Result<Purged> {
         self.purge_history_older(self.history_ns())
     }
 
     /// Does the same as [`Drive::purge_history`] for history older than `age_ns`.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn purge_history_older(&self, age_ns: i64) -> Result<Purged> {
         self.discard_failed();
         let (accepted, clock_ahead) = self.look_at_clock();
@@ -76,9 +70,6 @@ impl Drive {
 
     /// Accepts the clock, regardless of its difference from known time. Only a user who has checked the clock
     /// may request this.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn accept_clock(&self) -> Result<()> {
         self.known_time.accept_clock()
     }
@@ -108,9 +99,6 @@ impl Drive {
 
     /// Records known time for the next opening. Call it when the drive is opened: while a drive is closed,
     /// nothing else shows how much time passes.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn note_time(&self) -> Result<()> {
         self.look_at_clock();
         self.known_time.keep_hourly()

@@ -62,16 +62,10 @@ pub trait SharedQuota: Send + Sync {
 
     /// Returns a number of bytes that the files of this project may have in any case, or [`NO_QUOTA`]. Counts
     /// no files.
-    ///
-    /// # Errors
-    /// Errors of the store.
     fn bytes_at_least(&self) -> Result<u64>;
 
     /// Returns the most bytes that the files of this project may have, or [`NO_QUOTA`]. If the files of the
     /// other projects have to be counted, this can take minutes.
-    ///
-    /// # Errors
-    /// Errors of the store.
     fn bytes(&self) -> Result<u64>;
 }
 
@@ -96,9 +90,6 @@ impl Drive {
 
     /// Returns the most bytes that the files may have, or [`NO_QUOTA`]. This can take minutes: see
     /// [`SharedQuota::bytes`].
-    ///
-    /// # Errors
-    /// Errors of [`SharedQuota::bytes`].
     pub fn size_limit(&self) -> Result<u64> {
         let shared = self.shared_quota.as_ref().map_or(Ok(NO_QUOTA), |shared| shared.bytes())?;
         Ok(shared.min(self.quota.load(Ordering::Relaxed)))
@@ -114,9 +105,6 @@ impl Drive {
 
     /// Returns the bytes of all files at once. Deleted ones are among them until they are counted, which this
     /// begins in the background.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn known_bytes(&self) -> Result<u64> {
         let KnownSize { used_bytes, is_exact } = self.catalog().known_size()?;
         // A mirror has none, and no quota.
@@ -134,9 +122,6 @@ impl Drive {
     /// Returns the space within the quotas that `seen_by` may see, or `None` without such a quota. On a
     /// device, these are the numbers from the server. Deleted files count as used until the background count
     /// has finished: see [`Drive::known_bytes`].
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn quota_space(&self, seen_by: SeenBy) -> Result<Option<QuotaSpace>> {
         if let Some(space) = *self.server_space.lock() {
             return Ok(Some(space));
@@ -150,18 +135,12 @@ impl Drive {
     }
 
     /// Returns the used and available space, as all members may see it.
-    ///
-    /// # Errors
-    /// Same as [`Drive::usage_seen_by`].
     pub fn usage(&self) -> Result<Usage> {
         self.usage_seen_by(SeenBy::Member)
     }
 
     /// Returns the used and available space. A quota leaves no more than the disk does: see
     /// [`Drive::quota_space`].
-    ///
-    /// # Errors
-    /// Returns errors of the store, and of statvfs(3) on the data directory.
     pub fn usage_seen_by(&self, seen_by: SeenBy) -> Result<Usage> {
         let Counts { nodes, allocated_bytes } = self.catalog().counts()?;
         let free_bytes = self.free_bytes()?;
@@ -175,9 +154,6 @@ impl Drive {
     }
 
     /// Checks that the catalog and the disk answer.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog, and of statvfs(3) on the data directory.
     pub fn probe(&self) -> Result<()> {
         // Waits for the lock of commits.
         self.catalog().counts()?;
@@ -186,9 +162,6 @@ impl Drive {
 
     /// Returns the approximate number of bytes of content that still fit on the disk, regardless of the
     /// quota.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog, and of statvfs(3) on the data directory.
     pub fn free_bytes(&self) -> Result<u64> {
         match self.chunks().available_bytes()? {
             Some(available_bytes) => Ok(available_bytes),
@@ -206,9 +179,6 @@ impl Drive {
     }
 
     /// Returns what the files would have beyond the quota if they grew by `len` bytes; `None` if they may.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn excess(&self, len: u64) -> Result<Option<QuotaExcess>> {
         if len == 0 || !self.has_quota() {
             return Ok(None);
@@ -274,9 +244,6 @@ impl Drive {
 
     /// Returns the precondition of a commit of `ops` about the quota. This may take minutes, so callers hold
     /// no lock.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub(super) fn expected_size(&self, ops: &[Op]) -> Result<Option<Expect>> {
         if !self.has_quota() {
             return Ok(None);

@@ -53,9 +53,6 @@ impl Drive {
     }
 
     /// Returns how much of `node` is on this device. Fetches nothing.
-    ///
-    /// # Errors
-    /// Returns errors of the store.
     pub fn residency(&self, node: &Node) -> Result<FileResidency> {
         let whole = FileResidency { bytes: node.size_bytes(), ranges: u64::from(node.size_bytes() > 0) };
         match node.head().zip(self.fetch.get()) {
@@ -78,9 +75,6 @@ impl FileReader {
 
     /// Returns the extent that holds byte `offset`, reading the manifest pages on the way there; `None` at or
     /// after the end of the file.
-    ///
-    /// # Errors
-    /// Returns errors of reading the pages.
     pub fn extent(&self, offset: u64) -> Result<Option<LocatedExtent>> {
         let page = |id: &ChunkId| self.drive.chunk(self.node.id, id).map(Some);
         Ok(self.trail.lock().locate(offset, page)?.map(ManifestEntry::located))

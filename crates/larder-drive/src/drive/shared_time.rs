@@ -28,9 +28,6 @@ pub(crate) struct SharedTime {
 
 impl SharedTime {
     /// Loads the known time of the first project, which keeps its history for `history_ns`.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub(super) fn load(parts: &DriveParts, history_ns: i64) -> Result<Self> {
         Ok(Self {
             known: KnownTime::load(parts)?,
@@ -58,9 +55,6 @@ impl SharedTime {
     }
 
     /// Accepts the clock, however far it is off, and stores that.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub(super) fn accept_clock(&self) -> Result<()> {
         self.known.believe(self.clock.now(), uptime_ns(&self.clock));
         self.confirmed_ns.store(self.known().leap_used_ns, Ordering::Relaxed);
@@ -68,9 +62,6 @@ impl SharedTime {
     }
 
     /// Stores known time, unless the stored one is of this boot and less than an hour older.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub(super) fn keep_hourly(&self) -> Result<()> {
         // The next start in this boot must see that the clock was compared before.
         let kept = KnownTimeState::load(&*self.catalog, &self.clock)?.filter(|kept| kept.is_compared);
@@ -89,9 +80,6 @@ impl SharedTime {
     }
 
     /// Stores known time.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub(super) fn store(&self) -> Result<()> {
         let known = self.known();
         let uptime = self.clock.boot().map(|boot| known.encode_uptime(&boot));

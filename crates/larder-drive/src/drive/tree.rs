@@ -35,9 +35,6 @@ impl From<Location> for Destination {
 
 /// Optimistic concurrency: runs `attempt`, which reads the drive and then changes it, and repeats it while
 /// `is_concurrent_change` returns true for its error. Gives up after 100 attempts.
-///
-/// # Errors
-/// Returns the error of the last attempt.
 pub fn retry_on_conflict<T, E>(
     is_concurrent_change: impl Fn(&E) -> bool,
     mut attempt: impl FnMut() -> Result<T, E>,

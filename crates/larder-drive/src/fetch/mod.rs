@@ -122,9 +122,6 @@ struct FetchState {
 impl Fetch {
     /// Starts fetching from `origin` into the chunk store of `parts`, and resumes the requests that its
     /// catalog recorded.
-    ///
-    /// # Errors
-    /// Errors from the index, and from starting threads.
     pub fn start(origin: Arc<dyn Origin>, parts: &DriveParts, settings: FetchSettings) -> Result<Self> {
         Self::start_from(Arc::new(ServerChunks(origin)), parts, settings)
     }

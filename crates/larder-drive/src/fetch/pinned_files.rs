@@ -27,9 +27,6 @@ pub enum Pinned {
 
 impl Fetch {
     /// Fetches the missing chunks of a file.
-    ///
-    /// # Errors
-    /// Errors from the store.
     pub fn pin(&self, id: NodeId) -> Result<Pinned> {
         let shared = &*self.shared;
         let Some(found) = shared.missing_of(id)? else { return Ok(Pinned::Here) };
@@ -59,9 +56,6 @@ impl Fetch {
 
     /// Cancels the unfinished files for which `keeps` returns false. Its second argument is true for a file
     /// that is only pinned, not requested.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn let_go(&self, keeps: impl Fn(NodeId, bool) -> bool) -> Result<()> {
         let shared = &*self.shared;
         let _one = shared.records_lock.lock();

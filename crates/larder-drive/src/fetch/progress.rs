@@ -64,9 +64,6 @@ impl Fetch {
     }
 
     /// Reports on the requested files: all, or those that are `top` or below it.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn report(&self, top: Option<NodeId>) -> Result<Report> {
         let shared = &*self.shared;
         let (mut files, paused, wrong_chunks) = shared.progress_of();

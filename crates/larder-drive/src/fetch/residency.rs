@@ -116,9 +116,6 @@ pub(super) fn resident_chunks(chunks: &dyn ChunkStore, head: &Head) -> Result<Ve
 }
 
 /// Returns a page of a manifest if it is on this device.
-///
-/// # Errors
-/// Errors of the disk.
 pub(crate) fn page_here(chunks: &dyn ChunkStore, page: &ChunkId) -> Result<Option<Bytes>> {
     match chunks.get(page) {
         Ok(body) => Ok(Some(body)),

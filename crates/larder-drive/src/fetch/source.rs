@@ -50,9 +50,6 @@ pub trait ChunkSource: Send + Sync {
     }
 
     /// Returns the name of the device with this id; an empty one if it was removed.
-    ///
-    /// # Errors
-    /// Errors of the store.
     fn device_name(&self, _id: &str) -> Result<String> {
         Ok(String::new())
     }

@@ -37,9 +37,6 @@ impl Drive {
     }
 
     /// Does the same for a folder that may be deleted itself.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn deleted_from(&self, folder: NodeId, after: Option<&Deleted>, limit: usize) -> Result<DeletedPage> {
         let mut page = DeletedPage { entries: Vec::new(), next: None };
         let mut after = after.cloned();

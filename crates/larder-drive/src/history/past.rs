@@ -35,17 +35,11 @@ pub struct Moment {
 impl Drive {
     /// Returns who made the change of the history that has this time: that of a deletion, or the start of a
     /// version. On a device, only its server knows that.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn author_at(&self, time: Timestamp) -> Result<Author> {
         self.catalog().author_at(time)
     }
 
     /// Returns who made the last change of a node.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn last_author(&self, node: &Node) -> Result<Author> {
         self.author_at(node.ctime)
     }

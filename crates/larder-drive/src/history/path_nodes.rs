@@ -71,9 +71,6 @@ impl NodeAtPath {
 impl Drive {
     /// Returns the nodes that have or had `path`, as far back as the history goes, once for each period. The
     /// node that has it now comes last.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub(super) fn nodes_at(&self, path: &DrivePath) -> Result<Vec<NodeAtPath>> {
         let mut found = vec![NodeAtPath::always(NodeId::ROOT)];
         for name in path.names() {

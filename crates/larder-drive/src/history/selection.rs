@@ -153,9 +153,6 @@ impl Drive {
 
     /// Returns how many files and folders a deleted folder had, or had lost before, without those in folders
     /// in it; `None` for a file, and for more than 10,000.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn deleted_members(&self, node: &Node) -> Result<Option<u64>> {
         if !node.is_folder() {
             return Ok(None);

@@ -236,9 +236,6 @@ impl Locks {
     }
 
     /// Returns the locks on a node and the deep ones above it, sorted by token.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn covering(&self, node: NodeId) -> Result<Vec<Lock>> {
         if self.catalog.locks().is_empty() {
             return Ok(Vec::new());
@@ -257,9 +254,6 @@ impl Locks {
 
     /// Returns at most `max` of the locks that cover everything in `folder`, those of `user` first. Together
     /// with [`Locks::on`], these are the locks of an entry; for many entries of a folder, call this once.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn over(&self, folder: NodeId, user: &str, max: usize) -> Result<Vec<Lock>> {
         if self.catalog.locks().is_empty() {
             return Ok(Vec::new());
@@ -272,9 +266,6 @@ impl Locks {
     }
 
     /// Returns the lock with this token if it covers `node`.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn find(&self, token: &str, node: NodeId) -> Result<Option<Lock>> {
         if self.catalog.locks().is_empty() {
             return Ok(None);
@@ -285,9 +276,6 @@ impl Locks {
 
     /// Returns those of `tokens` whose locks cover `node`, in their order; if `deep`, only those that also
     /// cover everything below it. Walks up the tree once, regardless of the number of tokens.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn which_cover(&self, tokens: &[&str], node: NodeId, deep: bool) -> Result<Vec<String>> {
         if tokens.is_empty() || self.catalog.locks().is_empty() {
             return Ok(Vec::new());
@@ -301,9 +289,6 @@ impl Locks {
 
     /// Returns the locked node of a lock that can refuse a change: `actor` does not present its token, and it
     /// does not spare the user. It is on `node`, a deep one above it or, if `deep`, one below it.
-    ///
-    /// # Errors
-    /// Errors from the catalog.
     pub fn blocking_root(&self, actor: &Actor, node: NodeId, deep: bool) -> Result<Option<NodeId>> {
         let above = folders_above(&*self.catalog, node)?;
         let locks = self.current();

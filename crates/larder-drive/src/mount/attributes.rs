@@ -125,9 +125,6 @@ impl Mount {
     }
 
     /// Returns the names of the extended attributes.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn xattrs(&self, id: NodeId) -> Result<Vec<Vec<u8>>> {
         match self.unlinked(id)? {
             Some(file) => Ok(file.live.lock().xattrs.names()),

@@ -175,9 +175,6 @@ impl WorkingFile {
 
     /// Does the same as [`WorkingFile::ready`] before a change that may add ranges. If there are too many
     /// changed ranges or staged bytes, stores them as chunks first.
-    ///
-    /// # Errors
-    /// Returns errors of reading the manifest and of storing.
     pub fn ready_to_change(&self) -> Result<OpenFileGuard<'_>> {
         let mut data = self.ready()?;
         if data.live.len() > RUNS_MAX || data.has_staged(STAGED_MAX_BYTES) {

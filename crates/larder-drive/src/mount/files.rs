@@ -245,9 +245,6 @@ impl Mount {
     }
 
     /// Makes changes of names in a folder, and all other earlier commits, durable.
-    ///
-    /// # Errors
-    /// Returns errors of fdatasync(2).
     pub fn fsync_folder(&self, id: NodeId) -> Result<()> {
         let _ = id;
         self.drive.chunks().sync()

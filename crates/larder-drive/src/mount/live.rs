@@ -214,9 +214,6 @@ pub(super) struct UnlinkedXattrs(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl UnlinkedXattrs {
     /// Reads the attributes of a file that is about to lose its last name.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn read(catalog: &dyn Catalog, id: NodeId) -> Result<Self> {
         let names = catalog.xattrs(id)?.into_iter();
         names.map(|name| catalog.xattr(id, &name).map(|value| (name, value))).collect::<Result<_>>().map(Self)

@@ -268,9 +268,6 @@ impl Mount {
     }
 
     /// Returns the used and available space. Source: statvfs(3).
-    ///
-    /// # Errors
-    /// Returns errors of statvfs(3).
     pub fn stats(&self) -> Result<Usage> {
         self.drive.usage()
     }

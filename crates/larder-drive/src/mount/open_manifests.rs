@@ -46,18 +46,12 @@ impl OpenFileData {
 
 impl WorkingFile {
     /// Does the same as [`WorkingFile::ready`] for a caller that changes nothing and reads only `range`.
-    ///
-    /// # Errors
-    /// Returns errors of reading the manifest.
     pub fn ready_for(&self, range: &Range<u64>) -> Result<OpenFileGuard<'_>> {
         self.ready_in(range, ReadContext::default())
     }
 
     /// Does the same as [`WorkingFile::ready_for`], but returns `None` if pages of the manifest have to be
     /// read first.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn try_ready_for(&self, range: &Range<u64>) -> Result<Option<OpenFileGuard<'_>>> {
         let mut data = self.up_to_date()?;
         if data.manifest.is_none() {

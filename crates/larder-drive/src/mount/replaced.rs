@@ -38,9 +38,6 @@ impl WorkingFile {
 
     /// Returns the node with its live attributes; [`OpenFileState::Replaced`] if it has new content that the
     /// open handles do not get.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn show(&self, writers: usize) -> Result<OpenFileState> {
         let data = self.keeps(writers).then(|| self.data.lock());
         // Lock the live attributes before reading the node: a commit in between only moves them into the

@@ -70,9 +70,6 @@ impl WorkingFile {
 
     /// Calls `read` with the node under which the server has this file's content, and tries another node of
     /// the file if that fails.
-    ///
-    /// # Errors
-    /// Returns errors of `read`.
     pub(super) fn held<T>(&self, read: impl Fn(NodeId) -> Result<T>) -> Result<T> {
         let first = self.holder();
         let other = if first == self.id { *self.copy.lock() } else { Some(self.id) };

@@ -106,9 +106,6 @@ pub(super) enum StagedPart {
 
 impl StagedPart {
     /// Returns the bytes.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub fn bytes(self) -> Result<bytes::Bytes> {
         match self {
             StagedPart::Read(bytes) => Ok(bytes.into()),
@@ -123,9 +120,6 @@ impl StagedPart {
 
 impl Staged {
     /// Reads the bytes from `at` on into `into`.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub fn read(&self, at: u64, into: &mut [u8]) -> Result<()> {
         match self {
             Staged::Memory(held) => read_memory(held, at, into),

@@ -78,9 +78,6 @@ pub(super) struct AppendStream {
 pub(super) type Cut = Vec<(ChunkId, usize)>;
 
 /// Stores the chunks of `bytes` whose end no later byte can change.
-///
-/// # Errors
-/// Returns errors of `put`.
 pub(super) fn cut(bytes: &[u8], mut put: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<Cut> {
     let mut chunks = Vec::with_capacity(bytes.len() / chunker::AVG_BYTES);
     let mut rest = bytes;

@@ -149,9 +149,6 @@ impl OpenFileTable {
     /// Returns the node of an open file with its live attributes; `None` if it is not open. If another door
     /// replaced the content, leaves the old content to its handles and returns the new node: a caller must
     /// never get the size of one content with the inode number of the other.
-    ///
-    /// # Errors
-    /// Returns errors of the catalog.
     pub fn live_node(&self, id: NodeId) -> Result<Option<Node>> {
         if self.count.load(Ordering::SeqCst) == 0 {
             return Ok(None);

@@ -21,9 +21,6 @@ pub(crate) struct RestoredPrivileges<'a> {
 impl<'a> RestoredPrivileges<'a> {
     /// Finds the files that lose their privileges if `actor` commits `ops`. Reads whole trees, so callers
     /// hold no lock. Nothing is added to a deleted tree in the meantime.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub(crate) fn find(catalog: &'a dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<Self> {
         let mut files = HashMap::new();
         for op in ops.iter().filter(|_| !actor.keeps_privileges) {
@@ -48,9 +45,6 @@ impl<'a> RestoredPrivileges<'a> {
     }
 
     /// Returns `top`, and the files with privileges below it.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub(super) fn take(&mut self, top: NodeId) -> Result<Vec<NodeId>> {
         // A tree that was not found was deleted only now.
         self.files.remove(&top).map_or_else(|| privileged_below(self.catalog, top), Ok)

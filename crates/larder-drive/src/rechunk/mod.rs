@@ -23,15 +23,9 @@ const STEP_BYTES: u64 = 2 * MAX_BYTES as u64;
 /// The storage behind a [`Rechunker`]: reads old content, stores chunks and lists them in the new manifest.
 pub(crate) trait Material {
     /// Appends the bytes of `fragment`, which is never a hole, to `into`.
-    ///
-    /// # Errors
-    /// Returns errors of reading.
     fn read(&mut self, fragment: Fragment, into: &mut Vec<u8>) -> Result<()>;
 
     /// Stores a chunk.
-    ///
-    /// # Errors
-    /// Returns errors of storing.
     fn put(&mut self, id: &ChunkId, body: &[u8]) -> Result<()>;
 
     /// Appends an extent of `len_bytes` to the manifest: chunk `id` or a hole.
@@ -67,9 +61,6 @@ impl<M: Material> Rechunker<M> {
     }
 
     /// Appends the next fragment.
-    ///
-    /// # Errors
-    /// Returns errors of reading and storing.
     pub(crate) fn add(&mut self, fragment: Fragment) -> Result<()> {
         let hole = fragment.hole();
         self.decide_small(!fragment.is_whole_chunk() && hole.is_none())?;
@@ -83,18 +74,12 @@ impl<M: Material> Rechunker<M> {
 
     /// Ends the current chunk here instead of where its content says, so that no bytes around have to be read
     /// to find a boundary.
-    ///
-    /// # Errors
-    /// Returns errors of storing.
     pub(crate) fn part(&mut self) -> Result<()> {
         self.decide_small(false)?;
         self.end_run()
     }
 
     /// Appends bytes from memory.
-    ///
-    /// # Errors
-    /// Returns errors of storing.
     pub(crate) fn bytes(&mut self, mut bytes: &[u8]) -> Result<()> {
         self.decide_small(!bytes.is_empty())?;
         self.missed_bytes = 0;
@@ -116,9 +101,6 @@ impl<M: Material> Rechunker<M> {
     }
 
     /// Cuts and stores the remaining bytes.
-    ///
-    /// # Errors
-    /// Returns errors of storing.
     pub(crate) fn finish(mut self) -> Result<M> {
         self.decide_small(false)?;
         self.end_run()?;

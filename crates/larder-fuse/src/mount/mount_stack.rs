@@ -188,9 +188,6 @@ fn is_dead(path: &Path, is_own_kind: bool) -> bool {
 }
 
 /// Returns true if a FUSE mount is at `mountpoint` whose server is gone.
-///
-/// # Errors
-/// Errors of reading the mount table.
 pub fn is_abandoned(mountpoint: &Path) -> Result<bool> {
     match state_of(mountpoint) {
         Ok(state) => Ok(state == MountpointState::Dead),

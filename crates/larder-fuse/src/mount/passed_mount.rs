@@ -85,9 +85,6 @@ impl PassedMount {
     }
 
     /// Sends `line` together with the mount.
-    ///
-    /// # Errors
-    /// Errors of sendmsg(2).
     pub fn send(&self, socket: BorrowedFd<'_>, line: &[u8]) -> std::io::Result<()> {
         let all = [Some(&self.connection), Some(&self.standby), self.bare.as_ref()];
         let descriptors: Vec<BorrowedFd<'_>> = all.into_iter().flatten().map(AsFd::as_fd).collect();
@@ -106,9 +103,6 @@ impl PassedMount {
     }
 
     /// Reads the available part of a line into `bytes`. A mount that came with it is stored in `passed`.
-    ///
-    /// # Errors
-    /// Errors of recvmsg(2).
     pub fn receive(
         socket: BorrowedFd<'_>,
         bytes: &mut [u8],
@@ -137,9 +131,6 @@ impl PassedMount {
 
 /// Returns the process id and the user id of the peer of a socket, as the kernel reports them. Source:
 /// unix(7).
-///
-/// # Errors
-/// Errors of getsockopt(2).
 pub fn peer(socket: BorrowedFd<'_>) -> std::io::Result<(u32, u32)> {
     let peer = rustix::net::sockopt::socket_peercred(socket)?;
     let process = u32::try_from(peer.pid.as_raw_nonzero().get()).map_err(|_| Errno::SRCH)?;

@@ -22,9 +22,6 @@ pub(crate) struct Views(Mutex<HashMap<Key, (u64, Arc<Placements>)>>);
 impl Views {
     /// Returns the drive of `project` for one request, as filtered by the present rules of `device`. Without
     /// rules, that is the drive itself.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub(crate) fn get(&self, project: &ProjectHandle, device: &Token) -> Result<Arc<Drive>> {
         let ruled = rules::read(&project.drive, &device.id)?;
         if ruled.version == 0 {

@@ -221,9 +221,6 @@ impl LimitTable {
 
     /// Returns a copy without the limits of users and devices that no longer exist in `team`, because a later
     /// user may have the same name.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn without_gone(&self, team: &Team) -> Result<Self> {
         let mut set = self.clone();
         for who in self.of.keys() {
@@ -236,9 +233,6 @@ impl LimitTable {
 
     /// Saves the differences from `before`, for the next start. If there are any, `noted` records the change
     /// in the audit log.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn save(&self, drive: &Drive, before: &Self, noted: Vec<Op>) -> Result<()> {
         let mut ops = Vec::new();
         let mut keep = |key: String, value: Option<String>| {
@@ -273,9 +267,6 @@ impl LimitTable {
 }
 
 /// Returns true unless `who` is a user or a device that does not exist.
-///
-/// # Errors
-/// Errors of the catalog.
 pub fn exists(team: &Team, who: &LimitedAccount) -> Result<bool> {
     let found = match who {
         LimitedAccount::User(name) => team.records().user(name).map(drop),

@@ -99,9 +99,6 @@ impl Limiter {
     }
 
     /// Removes the limits of users and devices that no longer exist.
-    ///
-    /// # Errors
-    /// Errors from saving the change.
     pub fn forget_gone(&self, team: &Team) -> Result<()> {
         let _one = self.changing.lock();
         let before = self.set.lock().clone();
@@ -155,9 +152,6 @@ impl Limiter {
     }
 
     /// Runs the limiter on a thread of its own, for callers that may have no asynchronous runtime.
-    ///
-    /// # Errors
-    /// Errors from starting a thread.
     pub fn spawn(self: &Arc<Self>) -> Result<Worker<LimiterStop>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let runtime = runtime.map_err(|e| Error::io("starting a thread", e))?;

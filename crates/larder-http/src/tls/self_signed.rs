@@ -19,9 +19,6 @@ pub const OUTSIDE: [IpAddr; 2] =
 
 /// Returns the files of the certificate in the data directory. The first call makes it, for the host names
 /// and addresses in `known`, and for those of every machine.
-///
-/// # Errors
-/// Errors of the disk.
 pub fn files(data: &Path, known: Vec<String>) -> Result<TlsFiles> {
     let [cert, key] = [CERT, KEY].map(|name| data.join(name));
     if !cert.exists() {

@@ -90,9 +90,6 @@ impl HeldContent {
     }
 
     /// Returns true if devices hold contents of the project.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn is_any(catalog: &dyn Catalog) -> Result<bool> {
         Ok(!catalog.records_page(RawTable::Held, None, 1)?.is_empty())
     }

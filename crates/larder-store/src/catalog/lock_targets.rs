@@ -64,9 +64,6 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
 
 /// Returns the folders above a node up to the root, the nearest first. The list ends early if the node or one
 /// of them is deleted, and is empty if they form a cycle.
-///
-/// # Errors
-/// Errors from the index.
 pub fn folders_above(catalog: &dyn Catalog, id: NodeId) -> Result<Vec<NodeId>> {
     walk_up(id, |at| parent_of(catalog, at))
 }

@@ -140,43 +140,25 @@ pub trait Catalog: Send + Sync {
     fn xattr(&self, node: NodeId, name: &[u8]) -> Result<Vec<u8>>;
 
     /// Returns the names of the node's extended attributes, in byte order.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn xattrs(&self, node: NodeId) -> Result<Vec<Vec<u8>>>;
 
     /// Returns the lowest id from `from` on of a node that may have extended attributes.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
         Ok(Some(from))
     }
 
     /// Returns a record.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn record(&self, table: RawTable, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
     /// Returns up to `limit` records of a table, by key, after the key `after`. See also [`records`].
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>>;
 
     /// Returns a versioned record.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn stored(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>>;
 
     /// Returns up to `limit` records of a scan, at most [`RECORDS_PAGE_MAX`], in the order of the index. Each
     /// comes with its position, after which the next page begins. The scan has ended if a page is empty. A
     /// record is listed once for each of its keys in the index.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn stored_page(
         &self,
         scan: &RecordScan,
@@ -185,22 +167,13 @@ pub trait Catalog: Send + Sync {
     ) -> Result<Vec<(RecordCursor, VersionedRecord)>>;
 
     /// Returns the lowest node id from `from` on, including deleted nodes that the history still holds.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>>;
 
     /// Returns the newest ctime of all nodes, including deleted ones that the history still holds.
     /// Reads every node.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn newest_ctime(&self) -> Result<Timestamp>;
 
     /// Reserves an id for [`NewNode`].
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn new_id(&self) -> Result<NodeId>;
 
     /// Returns true if [`Catalog::new_id`] has returned this id, as far as the catalog remembers. Reserves
@@ -228,9 +201,6 @@ pub trait Catalog: Send + Sync {
     fn commit(&self, commit: Commit) -> Result<Committed>;
 
     /// Returns true if the operation `id` was carried out, as far back as the history goes.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn is_done(&self, id: OpId) -> Result<bool> {
         match self.commit(Commit::probe(id)) {
             Ok(_) => Ok(true),
@@ -240,18 +210,12 @@ pub trait Catalog: Send + Sync {
     }
 
     /// Returns the previous versions of a file, oldest first, with those that were deleted for good.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn versions(&self, node: NodeId) -> Result<Vec<OldVersion>> {
         self.versions_page(node, None, usize::MAX)
     }
 
     /// Does the same for up to `limit` versions after the version `after`. A file may have millions; see also
     /// [`versions`].
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn versions_page(
         &self,
         node: NodeId,
@@ -262,9 +226,6 @@ pub trait Catalog: Send + Sync {
     /// Returns all nodes that were deleted from a folder, by name, oldest first; with `name`, only nodes of
     /// that name. There may be millions, which [`Catalog::deleted_page`] and [`Catalog::deleted_as`] return
     /// in parts.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn deleted(&self, parent: NodeId, name: Option<&Name>) -> Result<Vec<Deleted>> {
         match name {
             Some(name) => self.deleted_as(&(parent, name.clone()), None, usize::MAX),
@@ -273,15 +234,9 @@ pub trait Catalog: Send + Sync {
     }
 
     /// Returns up to `limit` deletions from a folder, by name, oldest first, after `after`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
 
     /// Returns up to `limit` deletions of a name, oldest first, after `after`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn deleted_as(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
 
     /// Returns up to `limit` deletions from all folders after `after`, by folder, then by name, oldest first.
@@ -311,22 +266,13 @@ pub trait Catalog: Send + Sync {
 
     /// Returns up to `limit` nodes that had a name and were moved away, oldest first, after `after`. Goes
     /// back as far as the history, and not before the first program version that recorded this.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn moved_away(&self, at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>>;
 
     /// Returns when nodes got a name after their creation: up to `limit` times, oldest first, after `after`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn arrivals(&self, at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>>;
 
     /// Returns who made the changes of this time, if that is known. Times are those of commits, and those
     /// that commits gave to nodes. Goes back as far as the history, and at least a year.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn author_at(&self, _time: Timestamp) -> Result<Author> {
         Ok(Author::default())
     }
@@ -339,9 +285,6 @@ pub trait Catalog: Send + Sync {
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)>;
 
     /// Returns the cursor after the newest change. It may be a later one each time, also without a change.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn now(&self) -> Result<Cursor>;
 
     /// Returns a stamp for each folder. Once anything below a folder has changed, it has a stamp that it
@@ -363,23 +306,14 @@ pub trait Catalog: Send + Sync {
     }
 
     /// Returns the size of the catalog, without a scan.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn counts(&self) -> Result<Counts>;
 
     /// Returns [`Counts::allocated_bytes`] without the files that are deleted and only in the history. The
     /// first call reads every node; a later one reads the folders that were deleted since, or every node
     /// again if something was restored.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn used_bytes(&self) -> Result<u64>;
 
     /// Returns an upper bound of [`Catalog::used_bytes`] without a scan.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn known_size(&self) -> Result<KnownSize> {
         Ok(KnownSize { used_bytes: self.counts()?.allocated_bytes, is_exact: false })
     }

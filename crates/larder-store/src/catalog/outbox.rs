@@ -27,34 +27,19 @@ pub trait Outbox: Catalog {
     }
 
     /// Returns up to `limit` entries from `number` on.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn queued(&self, number: u64, limit: usize) -> Result<Vec<QueuedEntry>>;
 
     /// Returns the state of the outbox.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn queue_state(&self) -> Result<QueueState>;
 
     /// Returns how many steps in the outbox touch a node, or with `name`, that name in the folder `node`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn queued_times(&self, node: NodeId, name: Option<&Name>) -> Result<u32>;
 
     /// Returns the server's ctime of a node, if local changes are known to have made it differ from the local
     /// one.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn server_ctime(&self, node: NodeId) -> Result<Option<Timestamp>>;
 
     /// Returns true if an entry touches the node.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn is_queued(&self, node: NodeId) -> Result<bool> {
         Ok(self.queued_times(node, None)? > 0)
     }
@@ -78,9 +63,6 @@ pub trait Outbox: Catalog {
 
     /// Returns true if a node lost its last name at the server and not on this device. Unsent content must be
     /// kept in that case. A node that this device removed stays removed, even if a process has it open.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn is_removed_at_server(&self, node: NodeId) -> Result<bool> {
         if self.record(RawTable::Removals, &node.0.to_be_bytes())?.as_deref() != Some(removals::AT_SERVER) {
             return Ok(false);

@@ -100,9 +100,6 @@ impl KvCatalog {
     /// Counts all nodes and corrects the totals if they are wrong. Returns the counts before and after, or
     /// `None` if they were right. Reads every node. Commits continue meanwhile, but if they change the
     /// catalog during several attempts, the last one blocks them.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn recount(&self) -> Result<Option<(Counts, Counts)>> {
         for _ in 0..ATTEMPTS_MAX {
             let before = self.node_commits.load(Ordering::Acquire);
@@ -121,9 +118,6 @@ impl KvCatalog {
     pub(crate) const TOTALS: &'static [u8] = keys::TOTALS;
 
     /// Returns the size of each other project in the index of a server. This is the catalog of `home`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(crate) fn other_projects(&self) -> Result<Vec<(ProjectNumber, Counts)>> {
         let mut found = Vec::new();
         self.each(&project_kv::in_projects(keys::TOTALS), |key, value| {

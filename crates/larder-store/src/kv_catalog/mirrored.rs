@@ -23,9 +23,6 @@ impl KvCatalog {
     ///
     /// Chunks put under a lease before or during this call must stay leased until it returns. Then every
     /// chunk that a node refers to is leased, or reported, or available from the server.
-    ///
-    /// # Errors
-    /// Errors from the index and from reading manifest pages.
     pub fn mark_own(
         &self,
         chunks: &dyn ChunkStore,

@@ -80,9 +80,6 @@ pub struct KvCatalog {
 impl KvCatalog {
     /// Opens the catalog in `kv`. Creates the root folder of `home`, owned by `owner`, if the index is empty,
     /// and removes drafts that a crash left. On a device, the start of a session does the latter.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn open(kv: impl Kv + 'static, at: Timestamp, owner: Owner) -> Result<Self> {
         Self::over(Arc::new(kv), at, owner)
     }

@@ -76,9 +76,6 @@ impl<'a> Pages<'a> {
 
     /// Calls `live` for the pages of a content that list a chunk or page stored here; without them, its
     /// content could not be found. Skips pages that cannot be read now, because the server may have them.
-    ///
-    /// # Errors
-    /// Errors from the disk.
     pub(super) fn mark_useful(&mut self, head: &Head, live: &mut impl FnMut(&ChunkId)) -> Result<()> {
         let mut next = Vec::new();
         head.extents.iter().for_each(|extent| self.add(extent, head.depth, &mut next));

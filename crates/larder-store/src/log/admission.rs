@@ -16,9 +16,6 @@ const INDEX_SPARE_BYTES: u64 = 1 << 20;
 
 impl Engine {
     /// Waits while the memtables take as much as two full ones.
-    ///
-    /// # Errors
-    /// Returns the error of the checkpoint that should have emptied one.
     pub(crate) fn wait_for_memtable(&self) -> Result<()> {
         let full = |tables: &Memtables| {
             let bytes: usize = tables.all().map(|table| table.replay_bytes()).sum();

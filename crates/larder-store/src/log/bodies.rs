@@ -75,9 +75,6 @@ impl Engine {
     }
 
     /// Returns the location of chunk `id`, or `None` if the store does not have it or has quarantined it.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub(crate) fn location(&self, id: &ChunkId) -> Result<Option<RecordLocation>> {
         let Some(slot) = self.slot(&slot::chunk_key(id))? else { return Ok(None) };
         let location = Slot::decode(&slot)?.chunk();
@@ -231,9 +228,6 @@ impl Engine {
     }
 
     /// Returns the last location of chunk `id` if it is quarantined.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub(crate) fn quarantined_at(&self, id: &ChunkId) -> Result<Option<RecordLocation>> {
         if !self.quarantined.load(Ordering::Acquire) {
             return Ok(None);
@@ -248,9 +242,6 @@ impl Engine {
     /// Reads the quarantined chunk `id` at `location` again, and stores it again if it is intact. Returns
     /// true if the record at `location` is no longer needed. Returns false if the record may still be intact,
     /// because it cannot be read now or the disk is full.
-    ///
-    /// # Errors
-    /// Returns errors of the index and of writing.
     pub(crate) fn recheck_quarantined(&self, id: &ChunkId, location: RecordLocation) -> Result<bool> {
         match self.read_chunk(id, location) {
             Ok(body) => match self.put_chunk(&self.leases.start(), id, &body) {

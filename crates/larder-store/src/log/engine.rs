@@ -86,9 +86,6 @@ pub(crate) struct CheckpointerState {
 
 impl Engine {
     /// Returns the slot of `key`.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub(crate) fn slot(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         if let Some(found) = self.tables.read().find(key) {
             return Ok(found.map(<[u8]>::to_vec));
@@ -154,9 +151,6 @@ impl Engine {
     }
 
     /// Like [`Engine::scan`], but returns only the keys, and reads no value.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub(crate) fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
         let mut keys: Vec<Vec<u8>> = Vec::new();
         loop {
@@ -172,9 +166,6 @@ impl Engine {
     }
 
     /// Like [`Engine::scan`], but returns the undecoded slots.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub(crate) fn scan_slots(
         &self,
         prefix: &[u8],
@@ -203,9 +194,6 @@ impl Engine {
 
     /// Calls `visit` for each key that starts with `prefix`, in key order, with its undecoded slot. Reads one
     /// page of entries per lock, so concurrent changes may or may not be seen.
-    ///
-    /// # Errors
-    /// Returns errors of the index and of `visit`.
     pub(crate) fn each_slot(
         &self,
         prefix: &[u8],

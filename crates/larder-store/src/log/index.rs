@@ -95,9 +95,6 @@ impl Index {
     }
 
     /// Deletes all indexes in `root` and creates an empty one.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn fresh(root: &Path, cache_bytes: u64) -> Result<Self> {
         let next = Self::create_successor(root, cache_bytes)?;
         next.remove_others(root);
@@ -105,9 +102,6 @@ impl Index {
     }
 
     /// Creates an empty index in `root` with a higher number than the existing ones.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn create_successor(root: &Path, cache_bytes: u64) -> Result<Self> {
         let number = numbers(root).into_iter().max().unwrap_or(0) + 1;
         let folder = root.join(format!("{number:08}"));

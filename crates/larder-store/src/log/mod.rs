@@ -125,9 +125,6 @@ impl LogStore {
     }
 
     /// Moves all committed changes into the index.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub fn checkpoint(&self) -> Result<()> {
         self.engine.checkpoint()
     }
@@ -162,9 +159,6 @@ impl LogStore {
     }
 
     /// Returns the approximate length of the log in bytes. This is cheap.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub fn log_bytes(&self) -> Result<u64> {
         self.engine.log_bytes()
     }
@@ -230,9 +224,6 @@ impl LogStore {
 
     /// Builds a new index from the readable part of the log and what the old index has of the rest. Accepts
     /// the loss of everything else: from then on the index counts as complete.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub fn rebuild_accepting_loss(&self) -> Result<()> {
         self.engine.rebuild(true)
     }
@@ -244,18 +235,12 @@ impl LogStore {
     }
 
     /// Returns statistics of the store. Reads the whole index.
-    ///
-    /// # Errors
-    /// Returns errors of the index and the disk.
     pub fn stats(&self) -> Result<Stats> {
         self.engine.stats()
     }
 
     /// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the
     /// history of their indexes.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub fn digest(&self) -> Result<[u8; 32]> {
         self.engine.digest()
     }

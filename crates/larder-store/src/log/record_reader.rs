@@ -76,9 +76,6 @@ impl RecordReader {
     }
 
     /// Returns the header at the current position, or `None` if it is not valid or its payload is cut off.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn header(&mut self) -> Result<Option<Header>> {
         let at = self.at;
         let format = self.format;
@@ -88,9 +85,6 @@ impl RecordReader {
     }
 
     /// Returns the stored payload of `header`, or `None` if its checksum does not match.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn payload(&mut self, header: &Header) -> Result<Option<Vec<u8>>> {
         let at = u64::from(header.position.offset()) + HEADER_BYTES as u64;
         let bytes = self.bytes(at, header.stored_len as usize)?.to_vec();

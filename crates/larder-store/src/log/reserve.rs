@@ -48,9 +48,6 @@ pub(crate) struct Reserve {
 
 impl Reserve {
     /// Computes the size of the reserve. Deletes the file if too little space is free to open the store.
-    ///
-    /// # Errors
-    /// Returns errors of statvfs(2).
     pub(crate) fn open(disk: Arc<Disk>, settings: &LogSettings) -> Result<Self> {
         let (free, size) = disk.free_bytes()?;
         let max_bytes = size / SHARE_OF_DISK;
@@ -95,17 +92,11 @@ impl Reserve {
     }
 
     /// Returns how many bytes of chunks [`Reserve::check`] still accepts.
-    ///
-    /// # Errors
-    /// Returns errors of statvfs(2).
     pub(crate) fn available_bytes(&self) -> Result<u64> {
         Ok(self.disk.free_bytes()?.0.saturating_sub(self.free_min_bytes))
     }
 
     /// Returns how many bytes have to be freed before [`Reserve::check`] accepts `len` more bytes of chunks.
-    ///
-    /// # Errors
-    /// Returns errors of statvfs(2).
     pub(crate) fn lacking_bytes(&self, len: u64) -> Result<u64> {
         // Freed space first fills the reserve file, if that is too short.
         let needed = self.free_min_bytes + self.bytes / SHARE_OF_FILE + len;
@@ -113,9 +104,6 @@ impl Reserve {
     }
 
     /// Returns the space in bytes that a compaction can use for the records that it moves.
-    ///
-    /// # Errors
-    /// Returns errors of statvfs(2).
     pub(crate) fn bytes_for_moves(&self) -> Result<u64> {
         let releasable = self.file_bytes().saturating_sub(self.kept_for_collections());
         Ok(self.disk.free_bytes()?.0 + releasable)
@@ -128,9 +116,6 @@ impl Reserve {
 
     /// Returns the approximate space in bytes that is free or occupied by the file, for a log that ends at
     /// `end`.
-    ///
-    /// # Errors
-    /// Returns errors of statvfs(2).
     pub(crate) fn room(&self, end: LogPosition) -> Result<u64> {
         let mut measured = self.measured.lock();
         if let Some((at, room)) = *measured {
@@ -150,9 +135,6 @@ impl Reserve {
     }
 
     /// Runs `append`. If the disk is full, releases half of the file and runs it once more.
-    ///
-    /// # Errors
-    /// Returns errors of `append`.
     pub(crate) fn with_reserve<T>(&self, mut append: impl FnMut() -> Result<T>) -> Result<T> {
         match append() {
             Err(error) if error.kind().is_full() && self.release_half() => append(),

@@ -27,9 +27,6 @@ impl SlotCache {
 
     /// Returns the slot of `key`, which `read` reads from the index unless it is cached. Missing slots are
     /// not cached: uploads look for each of their chunks, and most are new.
-    ///
-    /// # Errors
-    /// Returns errors of `read`.
     pub(crate) fn get(
         &self,
         key: &[u8],

@@ -42,9 +42,6 @@ pub struct Stats {
 
 impl Engine {
     /// Counts the contents of the store. Reads the whole index.
-    ///
-    /// # Errors
-    /// Returns errors of the index and the disk.
     pub(crate) fn stats(&self) -> Result<Stats> {
         let mut stats = Stats { syncs: self.appender.sync_stats(), ..Stats::default() };
         let mut used: BTreeMap<u32, u64> = BTreeMap::new();
@@ -77,9 +74,6 @@ impl Engine {
 
     /// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the
     /// history of their indexes.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub(crate) fn digest(&self) -> Result<[u8; 32]> {
         let mut hasher = blake3::Hasher::new();
         self.each_slot(&[], |key, slot| {

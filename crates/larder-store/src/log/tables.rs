@@ -238,9 +238,6 @@ impl Memtables {
 
     /// Merges the tables with `index`, which yields the pairs of the index from `start` on in key order.
     /// Calls `visit` for each existing pair until it returns false.
-    ///
-    /// # Errors
-    /// Returns errors of `index`.
     pub(crate) fn merge<E>(
         &self,
         start: Bound<&[u8]>,

@@ -25,9 +25,6 @@ use std::sync::Arc;
 pub trait ProjectStore: Send + Sync {
     /// Returns the catalog of a project, which is opened once for all callers. A project without a root
     /// folder gets one at the time `at`, so callers must first make sure that the project exists.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn catalog(&self, project: ProjectNumber, at: Timestamp) -> Result<Arc<dyn Catalog>>;
 
     /// Returns the chunks as this project may refer to them: [`ChunkStore::missing`] and
@@ -82,9 +79,6 @@ pub struct Projects<C> {
 impl<C: ChunkStore + 'static> Projects<C> {
     /// Opens the projects beside `home`, whose index has the keys of all of them. `leases` are those of
     /// `chunks`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn open(home: Arc<KvCatalog>, chunks: Arc<C>, leases: Leases) -> Result<Self> {
         let possession = Arc::new(Possession::open(home.kv().clone(), chunks, leases)?);
         if HeldContent::is_any(&*home)? {
@@ -168,17 +162,11 @@ impl<C: ChunkStore + 'static> Projects<C> {
     }
 
     /// Returns true if there is a project besides `home`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn has_others(&self) -> Result<bool> {
         Ok(!self.home.other_projects()?.is_empty())
     }
 
     /// Returns the size of all projects together.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn counts(&self) -> Result<Counts> {
         let others = self.home.other_projects()?;
         Ok(others.into_iter().map(|(_, counts)| counts).chain([self.home.counts()?]).sum())
@@ -186,9 +174,6 @@ impl<C: ChunkStore + 'static> Projects<C> {
 
     /// Counts the nodes and bytes of each project again, as [`KvCatalog::recount`] does. Returns the projects
     /// whose counts were wrong. `at` is the present time.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn recount(&self, at: Timestamp) -> Result<Vec<(ProjectNumber, CorrectedCounts)>> {
         let home = self.home.recount()?;
         let mut corrected = Vec::from_iter(home.map(|counts| (ProjectNumber::HOME, counts)));
@@ -216,9 +201,6 @@ impl<C: ChunkStore + 'static> Projects<C> {
     }
 
     /// Forgets who possessed the chunks that a garbage collection has deleted.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn forget_deleted_chunks(&self) -> Result<()> {
         self.possession.forget_deleted()
     }

@@ -47,9 +47,6 @@ pub(super) struct Possession<C> {
 
 impl<C: ChunkStore> Possession<C> {
     /// Opens the records in `kv`, the index of the whole server.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn open(kv: Arc<dyn Kv>, chunks: Arc<C>, leases: Leases) -> Result<Self> {
         let is_used = AtomicBool::new(!kv.scan(KIND, None, 1)?.is_empty());
         Ok(Self { kv, chunks, leases, is_used, changing: Mutex::new(()), checked: RwLock::default() })
@@ -67,9 +64,6 @@ impl<C: ChunkStore> Possession<C> {
 
     /// Returns true if `project` may read chunk `id`, provided that the chunk is stored. Only projects whose
     /// files list chunks that they may not possess need this check.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn may_read(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
         Ok(!self.checks_reads(project) || self.has(project, id)?)
     }
@@ -80,9 +74,6 @@ impl<C: ChunkStore> Possession<C> {
     }
 
     /// Waits until the commit at `position` is durable, as [`ChunkStore::sync_to`] does.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(super) fn sync_to(&self, position: u64) -> Result<()> {
         self.kv.wait_durable(position)
     }
@@ -93,9 +84,6 @@ impl<C: ChunkStore> Possession<C> {
     }
 
     /// Returns true if `project` possesses chunk `id`, provided that the chunk is stored.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn has(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
         if project == HOME {
             Ok(self.is_all_of(HOME) || self.first_of(id)?.is_none_or(|first| first == HOME))
@@ -158,9 +146,6 @@ impl<C: ChunkStore> Possession<C> {
     }
 
     /// Deletes the keys of chunks that were deleted.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn forget_deleted(&self) -> Result<()> {
         let read = |last: Option<&KeyValue>| self.kv.scan(KIND, last.map(|(key, _)| key.as_slice()), PAGE);
         for page in whole_pages(read) {

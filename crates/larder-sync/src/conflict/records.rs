@@ -14,9 +14,6 @@ const CHECK_INTERVAL: usize = 1000;
 
 impl Mirror {
     /// Returns the recorded conflicts of which both sides still exist, in the order of the ids of `ours`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn conflicts(&self) -> Result<Vec<Conflict>> {
         let mut there = Vec::new();
         for record in records(&*self.kept, RawTable::Conflicts) {

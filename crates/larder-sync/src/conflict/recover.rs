@@ -97,9 +97,6 @@ impl Mirror {
     /// Returns the operations for [`Mirror::rewrite`] that end an entry of which this device has lost
     /// content. `entry` has the rest of the content, which goes into the recovery folder. The file itself
     /// gets the server's content.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn recover_rest(&self, entry: &QueuedEntry, how: &ResolveOptions<'_>) -> Result<Vec<Op>> {
         if let Some(ops) = self.recover(entry, &ServerState::default(), how)? {
             return Ok(ops);
@@ -114,9 +111,6 @@ impl Mirror {
     }
 
     /// Returns the local path of the node that an entry writes, or else of the node in its first step.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn about(&self, entry: &QueuedEntry) -> Result<Option<String>> {
         let is_written =
             |step: &&OutboxStep| matches!(step, OutboxStep::Create { .. } | OutboxStep::Content { .. });

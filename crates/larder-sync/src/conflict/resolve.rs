@@ -76,9 +76,6 @@ impl From<Written> for OutboxStep {
 impl Mirror {
     /// Returns the operations for [`Mirror::rewrite`] that replace a refused entry; `None` if the unchanged
     /// entry may succeed later.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn resolve(
         &self,
         entry: &QueuedEntry,

@@ -44,9 +44,6 @@ impl ConflictPaths {
 
 impl Mirror {
     /// Returns the conflicts of which a side is at or below `path`. `drive` is the drive of this mirror.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn conflicts_below(&self, drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPaths>> {
         let is_below = |inner: &DrivePath| inner.names().starts_with(path.names());
         let all = self.conflicts()?.into_iter().filter_map(|conflict| ConflictPaths::find(drive, conflict));

@@ -81,9 +81,6 @@ impl FolderConflict {
     }
 
     /// Moves the other content to the trash, unless it is there. `run` names the folder for it.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub fn discard_copy(&self, folder: &Path, run: String) -> Result<()> {
         let [_, copy] = self.paths();
         if is_below(&copy, TRASH.as_bytes()) {
@@ -95,9 +92,6 @@ impl FolderConflict {
     }
 
     /// Saves the conflict in `folder`, which is [`FOLDER`] of the pair. After a power cut, it is there.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(super) fn save(&self, folder: &Path) -> Result<()> {
         let json = serde_json::to_vec(self).expect("plain values always serialize");
         let disk = Disk::new(folder.to_owned(), None);
@@ -106,9 +100,6 @@ impl FolderConflict {
     }
 
     /// Forgets the conflict. `data` is the data folder of the pair.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub fn forget(&self, data: &Path) -> Result<()> {
         let file = data.join(FOLDER).join(self.file_name());
         std::fs::remove_file(&file).map_err(|e| Error::io(file.display().to_string(), e))

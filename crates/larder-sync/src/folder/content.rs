@@ -61,9 +61,6 @@ impl ComparedFile<'_> {
 
 /// Returns the chunks of a file at the server. The result is empty if it is not a file, or if the server does
 /// not have the list any more.
-///
-/// # Errors
-/// Errors from reaching the server.
 pub(super) fn known_chunks(origin: &dyn Origin, remote: Option<&Item>) -> Result<KnownChunks> {
     let Some(Item { id, content: ItemContent::File(head), .. }) = remote else {
         return Ok(KnownChunks::default());
@@ -128,9 +125,6 @@ impl<'a> ChunkBatch<'a> {
     }
 
     /// Sends the chunks that the server lacks.
-    ///
-    /// # Errors
-    /// Errors from the server.
     pub(super) fn send(&mut self) -> Result<()> {
         let waiting = std::mem::take(&mut self.waiting);
         self.bytes = 0;

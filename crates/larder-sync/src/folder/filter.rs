@@ -55,9 +55,6 @@ impl Filter {
 
     /// Forgets the common state of what new patterns leave out. So it does not count as deleted when it is no
     /// longer left out. Returns how many items these are.
-    ///
-    /// # Errors
-    /// Errors of the journal.
     pub(super) fn forget_left_out(&self, journal: &mut Journal) -> Result<usize> {
         if journal.pair().patterns == self.hash {
             return Ok(0);

@@ -136,9 +136,6 @@ impl FolderParts {
     }
 
     /// Begins without a common state, and marks the local folder.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(super) fn begin(&self, journal: &mut Journal, root: &Root, found: Pair) -> Result<()> {
         let mut random = [0; 16];
         (self.random)(&mut random);

@@ -52,9 +52,6 @@ type Settle<'a> = &'a dyn Fn(&File) -> std::io::Result<()>;
 impl Round<'_> {
     /// Copies the items at `paths` from the server to this device: files, symlinks, and the attributes of
     /// folders.
-    ///
-    /// # Errors
-    /// Errors of the journal, and from reaching the server.
     pub(super) fn receive(&self, planned: Vec<TreePath>) -> Result<()> {
         let mut paths = Vec::new();
         for path in planned.into_iter().filter(|path| self.has_folder(path)) {

@@ -134,9 +134,6 @@ impl RemoteTree<'_> {
     }
 
     /// Lists all folders.
-    ///
-    /// # Errors
-    /// Errors from the server.
     pub(super) fn list_all(&self) -> Result<RemoteState> {
         let cursor = self.origin.project()?.cursor;
         let mut state = RemoteState { cursor, ..RemoteState::default() };
@@ -242,9 +239,6 @@ impl RemoteTree<'_> {
     }
 
     /// Compares the content of the folders that were moved.
-    ///
-    /// # Errors
-    /// Errors from the server.
     pub(super) fn list_moved(&self, state: &mut RemoteState) -> Result<()> {
         let moved = std::mem::take(&mut state.moved);
         self.list(moved, state)

@@ -103,9 +103,6 @@ impl Root {
     }
 
     /// Returns the text of the mark, or `None` if there is none.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(super) fn mark(&self) -> Result<Option<String>> {
         match std::fs::read_to_string(self.path.join(MARK)) {
             Ok(text) => Ok(Some(text)),
@@ -115,9 +112,6 @@ impl Root {
     }
 
     /// Writes the mark.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(super) fn set_mark(&self, text: &str) -> Result<()> {
         Disk::new(self.path.clone(), None).replace(MARK, text.as_bytes())
     }

@@ -72,9 +72,6 @@ impl Round<'_> {
     }
 
     /// Records the completed steps as the new common state.
-    ///
-    /// # Errors
-    /// Errors of the journal.
     pub(super) fn note(&self, records: Vec<JournalRecord>) -> Result<()> {
         self.journal.lock().commit(records)
     }

@@ -70,9 +70,6 @@ pub(super) struct Scanner<'a> {
 impl Scanner<'_> {
     /// Compares the folders that have changed, and new folders in them. Compares all folders if one has a
     /// change that may also concern others, unless an earlier scan of this run has found it.
-    ///
-    /// # Errors
-    /// Errors from reading the top folder.
     pub(super) fn run(&self, changed: &ChangedFolders) -> Result<Scan> {
         let mut found = self.visit_all(changed)?;
         let mut far = self.far_changes(&found);

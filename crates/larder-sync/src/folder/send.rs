@@ -17,9 +17,6 @@ use std::collections::{HashMap, HashSet};
 impl Round<'_> {
     /// Copies the items at `paths` from this device to the server: files, symlinks, and the attributes of
     /// folders.
-    ///
-    /// # Errors
-    /// Errors of the journal, and from reaching the server.
     pub(super) fn send(&self, mut paths: Vec<TreePath>) -> Result<()> {
         // An item whose folder is not at the server yet follows in a later round.
         paths.retain(|path| self.remote_folder(parent(path), &HashMap::new()).is_some());

@@ -63,9 +63,6 @@ fn counterpart(row: &Row) -> Option<&Item> {
 
 impl Round<'_> {
     /// Notes the times of folders that were found here and at the server.
-    ///
-    /// # Errors
-    /// Errors of the journal.
     pub(super) fn note_times(
         &self,
         local: Vec<(TreePath, Timestamp)>,
@@ -124,9 +121,6 @@ impl Round<'_> {
 
     /// Gives each folder the time that it has on the other side. With `delay`, the server may get it in a
     /// later run. The journal has it until then.
-    ///
-    /// # Errors
-    /// Errors of the journal, and from reaching the server.
     pub(super) fn settle_times(&self, delay: Option<&TimesDelay>) -> Result<()> {
         let late = self.journal.lock().late_folders();
         let (here, there): (Vec<_>, Vec<_>) =

@@ -94,9 +94,6 @@ impl LocalTree {
     }
 
     /// Returns what identifies the folder.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(crate) fn id(&self) -> Result<FolderId> {
         let found = self.root.folder(b"").and_then(|top| EntryStat::read(&top));
         let EntryStat { stamp, disk, .. } = found.map_err(|e| Root::failed(b".", e))?;
@@ -158,18 +155,12 @@ impl LocalTree {
     }
 
     /// Opens a file for reading.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(crate) fn file(&self, path: &[u8]) -> Result<File> {
         self.root.entry(path).and_then(|entry| entry.open()).map_err(|e| Root::failed(path, e))
     }
 
     /// Reads a file, which probably has most of the `known` chunks. Returns `None` if it changes meanwhile.
     /// The pages of its manifest go to `keep`.
-    ///
-    /// # Errors
-    /// Errors from the disk and from `keep`.
     pub(crate) fn read(
         &self,
         path: &[u8],

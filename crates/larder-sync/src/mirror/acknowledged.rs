@@ -25,9 +25,6 @@ pub(super) fn acknowledged_record(cursor: Option<&Cursor>) -> Op {
 
 impl Mirror {
     /// Returns the position behind the newest acknowledged changes, unless the feed was read up to there.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn acknowledged(&self) -> Result<Option<Cursor>> {
         Ok(self.kept.record(RawTable::Pushing, pushing::ACKNOWLEDGED)?.map(Cursor))
     }

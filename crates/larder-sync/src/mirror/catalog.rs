@@ -122,9 +122,6 @@ impl Mirror {
     }
 
     /// Returns the position up to which the change feed was applied.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn cursor(&self) -> Result<Cursor> {
         Ok(Cursor(self.kept.record(RawTable::Mirror, CURSOR)?.unwrap_or_default()))
     }

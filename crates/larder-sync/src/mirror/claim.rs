@@ -20,18 +20,12 @@ const OPEN_MAX: usize = 1024;
 
 impl Mirror {
     /// Claims up to `limit` outbox entries from `number` on, and all entries before them.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn take(&self, number: u64, limit: usize) -> Result<Vec<QueuedEntry>> {
         self.claim(&self.kept.queued(number, limit)?, &[])
     }
 
     /// Claims `entries`, which must be in the order of the outbox. Returns their present state, without those
     /// that are gone. The entries `passed`, which lie before the last of them, stay open if they are open.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn claim(&self, entries: &[QueuedEntry], passed: &[u64]) -> Result<Vec<QueuedEntry>> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
         self.claim_before(last.number + 1, passed)?;
@@ -44,9 +38,6 @@ impl Mirror {
     }
 
     /// Claims all entries at one moment, except those in `passed` that are open.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(crate) fn claim_all(&self, passed: &[u64]) -> Result<()> {
         self.claim_before(u64::MAX, passed)
     }
@@ -63,9 +54,6 @@ impl Mirror {
     }
 
     /// Returns which entries are open.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(crate) fn open_entries(&self) -> Result<OpenEntries> {
         Ok(OpenEntries { from: self.kept.queue_state()?.sent, others: self.kept.deferred_numbers()? })
     }
@@ -80,9 +68,6 @@ impl Mirror {
     }
 
     /// Checks that the claims are durable. After a failed sync, they are not.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn check_claims(&self) -> Result<()> {
         if self.is_claim_volatile.load(Ordering::Relaxed) { self.store_claim(Vec::new()) } else { Ok(()) }
     }
@@ -94,9 +79,6 @@ impl Mirror {
 
     /// Opens entries again that the server refused or did not receive. They take later changes of their
     /// files, also those that were made while they were claimed.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn reopen(&self, entries: &[QueuedEntry]) -> Result<()> {
         let OpenEntries { from, mut others } = self.open_entries()?;
         let count = others.len();
@@ -110,9 +92,6 @@ impl Mirror {
     }
 
     /// Returns the present state of an entry if it is claimed.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn claimed(&self, number: u64) -> Result<Option<QueuedEntry>> {
         if self.open_entries()?.contain(number) { Ok(None) } else { self.entry_now(number) }
     }

@@ -110,9 +110,6 @@ impl Mirror {
     /// Makes new nodes use a range of ids that no device had before. If this device's directory was restored
     /// from a backup, its own range has been used further than it knows. If the user may only read now, the
     /// mirror refuses changes until the server permits them again.
-    ///
-    /// # Errors
-    /// Errors from the server.
     fn renew_ids(&self) -> Result<()> {
         let Some(ids) = self.ids() else { return Ok(()) };
         let Some(_turn) = ids.begin_renewal() else { return Ok(()) };
@@ -215,9 +212,6 @@ impl Mirror {
     }
 
     /// Returns the state of the outbox.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn queue_len(&self) -> Result<QueueState> {
         self.kept.queue_state()
     }

@@ -14,9 +14,6 @@ pub(super) struct OwnTimes(HashMap<NodeId, Option<NodeTimes>>);
 
 impl OwnTimes {
     /// Returns an outbox entry as it is sent to the server; `kept` is the local catalog.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn entry(&mut self, queued: &QueuedEntry, kept: &dyn Outbox) -> Result<OutboxEntry> {
         let mut nodes: Vec<NodeId> = queued.steps.iter().flat_map(|step| step.touches().nodes).collect();
         nodes.sort_unstable();

@@ -55,9 +55,6 @@ impl Mirror {
 
     /// Continues the comparison after a refusal by up to `pages` pages. Returns true if there is nothing more
     /// to do for now. `commit` works as for [`Mirror::follow`].
-    ///
-    /// # Errors
-    /// Errors from the server and from `commit`.
     pub fn compare_some(&self, pages: usize, mut commit: impl FnMut(Vec<Op>) -> Result<()>) -> Result<bool> {
         if !self.kept.queue_state()?.in_doubt {
             return Ok(true);

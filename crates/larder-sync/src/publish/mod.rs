@@ -118,9 +118,6 @@ struct FileDifference {
 
 impl Publication {
     /// Starts to publish a folder in the project that `parts` mirror.
-    ///
-    /// # Errors
-    /// Errors from starting threads.
     pub fn start(parts: SyncParts, settings: PublishSettings) -> Result<Self> {
         let shared = Arc::new(PublishState {
             parts,
@@ -343,9 +340,6 @@ impl PublishState {
     }
 
     /// Returns where a published node is in the local folder; `None` if it is not published any more.
-    ///
-    /// # Errors
-    /// Errors of the index.
     fn path_of(&self, node: NodeId) -> Result<Option<TreePath>> {
         let top = self.top()?;
         let mut path = TreePath::new();

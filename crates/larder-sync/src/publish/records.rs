@@ -99,9 +99,6 @@ pub(super) fn files(catalog: &dyn Catalog) -> impl Iterator<Item = Result<Publis
 }
 
 /// Returns the hash that [`set_last_login`] has stored last.
-///
-/// # Errors
-/// Errors from the index.
 pub(super) fn last_login(catalog: &dyn Catalog) -> Result<Option<Vec<u8>>> {
     catalog.record(RawTable::Published, LOGIN_KEY)
 }

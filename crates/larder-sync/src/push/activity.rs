@@ -99,9 +99,6 @@ pub(super) struct Cut {
 
 impl Cut {
     /// Returns true if an entry belongs to a folder that stays behind.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn leaves(&self, entry: &QueuedEntry, outbox: &dyn Outbox) -> Result<bool> {
         Ok(!self.left.is_empty() && folders_of(entry, outbox)?.iter().any(|id| self.left.contains(id)))
     }
@@ -110,9 +107,6 @@ impl Cut {
     /// Their place in the outbox says nothing: a later write moves the entry of a new file to the end.
     ///
     /// Returns true if there are any. The end is then open again, because their entries are not claimed.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn take_names(&mut self, outbox: &dyn Outbox) -> Result<bool> {
         let before = self.left.len();
         let end = self.end.unwrap_or(u64::MAX);
@@ -186,9 +180,6 @@ impl Activity {
     }
 
     /// Begins to send if something is due or `is_urgent`, and also if nothing is known to wait.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn begin(&mut self, outbox: &dyn Outbox, now: Instant, is_urgent: bool) -> Result<()> {
         self.note_new_entries(outbox, now)?;
         // A caller that waits for an empty outbox also waits for what came after the cut.

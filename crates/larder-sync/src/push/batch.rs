@@ -36,9 +36,6 @@ pub(super) struct Batch {
 impl Batch {
     /// Searches `outbox` from its beginning for at most `len_max` entries. If there are any, folders to
     /// which they may refer no longer stay behind.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn next(
         outbox: &dyn Outbox,
         deferrals: &mut Deferrals,

@@ -15,9 +15,6 @@ impl Uploader {
     /// has no room for them. If there is anything else, or all of them were written again meanwhile, the
     /// whole outbox is claimed first, at one moment, and the batch chosen again. If sending fails, its
     /// entries are open again.
-    ///
-    /// # Errors
-    /// Those of `ChunkUpload::send_lacking`; errors from the index.
     pub(super) fn claim(
         &self,
         batch: &mut Batch,

@@ -106,9 +106,6 @@ struct PushState {
 
 impl Pusher {
     /// Starts uploading the outbox to the server.
-    ///
-    /// # Errors
-    /// Errors from starting a thread.
     pub fn start(parts: SyncParts, conflicts: ConflictSettings) -> Result<Self> {
         let state = Mutex::new(PushState { has_new: true, ..PushState::default() });
         let uploader = Uploader::new(parts, conflicts);
@@ -129,9 +126,6 @@ impl Pusher {
     }
 
     /// Returns the state of the outbox.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn status(&self) -> Result<PushStatus> {
         let uploader = &self.shared.uploader;
         let sent_bytes = uploader.chunk_upload.sent_bytes();
@@ -147,9 +141,6 @@ impl Pusher {
     /// Waits until the outbox is empty, at most for `limit`. Returns true if it is empty and everything is
     /// stored on this device. For files that cannot be stored ([`larder_drive::UnsavedFiles`]) it retries a
     /// few times and then returns false, without waiting until `limit`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn wait(&self, limit: Duration) -> Result<bool> {
         let deadline = Instant::now() + limit;
         let _waiter = Waiter::new(&self.shared);
@@ -178,9 +169,6 @@ impl Pusher {
 
     /// Sends entries at once that wait for their folders to rest. Waits until the outbox is empty or it is
     /// known why it is not, at most for `limit`. Returns true if entries are still being sent.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn rush(&self, limit: Duration) -> Result<bool> {
         let deadline = Instant::now() + limit;
         let mut state = self.shared.state.lock();

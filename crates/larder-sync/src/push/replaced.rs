@@ -19,9 +19,6 @@ const FORGOTTEN_NS: i64 = 29 * 24 * 3600 * 1_000_000_000;
 impl Uploader {
     /// Sends an entry of `batch` without its chunks if its content is out of date. Returns true if the outbox
     /// has changed, so that the batch has to be chosen again.
-    ///
-    /// # Errors
-    /// Errors from the index and the server.
     pub(super) fn send_replaced(&self, batch: &Batch, deferrals: &mut Deferrals) -> Result<bool> {
         for entry in &batch.entries {
             if !self.is_replaced(entry)? {

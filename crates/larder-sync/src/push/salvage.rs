@@ -32,9 +32,6 @@ impl Uploader {
     /// as parts of the files that the entry changes, or of `sources`. Returns false if the server has not
     /// applied the entry and requires chunks. Otherwise the entry was sent, or refused for another reason and
     /// handled accordingly.
-    ///
-    /// # Errors
-    /// Errors from the index and the server.
     pub(super) fn offer(
         &self,
         entry: &QueuedEntry,
@@ -70,9 +67,6 @@ impl Uploader {
 
     /// Rewrites an entry so that it uploads the rest of its contents, or defers it if it is not certain what
     /// is lost. Returns false if no content is lost: the entry can be sent later.
-    ///
-    /// # Errors
-    /// Errors from the index and the server.
     pub(super) fn salvage(&self, entry: &QueuedEntry, deferrals: &mut Deferrals) -> Result<bool> {
         let sources = self.sources_of(entry)?;
         if !sources.is_empty() && self.offer(entry, Some(&sources), deferrals)? {

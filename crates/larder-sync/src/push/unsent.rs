@@ -23,9 +23,6 @@ pub struct UnsentFiles {
 
 impl Pusher {
     /// Sends what waits, at most for `limit`, and as long as nothing prevents it. Returns what is left.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub fn finish(&self, limit: Duration) -> Result<UnsentFiles> {
         self.rush(limit)?;
         let outbox = &*self.shared.uploader.mirror;

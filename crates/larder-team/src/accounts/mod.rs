@@ -146,9 +146,6 @@ impl Accounts {
     }
 
     /// Returns true while the first admin has the password that [`Accounts::ensure_admin`] has generated.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn has_first_password(&self) -> Result<bool> {
         Ok(self.records.account(ADMIN)?.is_some_and(|admin| admin.record.has_first_password))
     }

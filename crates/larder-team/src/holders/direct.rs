@@ -20,9 +20,6 @@ impl Holders {
     /// Returns the direct routes by which `by` can fetch chunks of a file from its holders. There are none if
     /// the server has all of the chunks. Devices that an open transfer of the file has rejected are left out.
     /// The caller of this method must have checked that `by` may read them.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn direct_ways(
         &self,
         by: &Caller,

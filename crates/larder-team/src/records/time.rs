@@ -6,9 +6,6 @@ use larder_core::{Result, Timestamp};
 impl Records {
     /// Waits until all earlier commits are durable. An answer that relies on the commit of another request
     /// needs that: the other one may still wait for the disk, after its client has lost the connection.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(crate) fn wait_durable(&self) -> Result<()> {
         self.home.chunks().sync()
     }

@@ -113,9 +113,6 @@ impl ShareLinks {
     }
 
     /// Describes a link, which need not be stored yet.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn listed(&self, by: &Caller, link: ShareLink) -> Result<ListedShare> {
         let drive = self.drives.open(link.project)?;
         let path = existing(drive.path_of(link.node))?;

@@ -94,9 +94,6 @@ pub(super) fn blake3_for(drive: &Drive, content: &Head, hash: &str) -> Result<St
 }
 
 /// Returns the content that was requested; `None` if it is gone. The file may have another one by now.
-///
-/// # Errors
-/// Errors of the catalog.
 pub(super) fn requested_content(drive: &Drive, transfer: &Transfer) -> Result<Option<Head>> {
     let requested = |node: &Node| node.head().filter(|head| head.etag() == transfer.etag).cloned();
     let file = match drive.catalog().node(transfer.node) {

@@ -37,9 +37,6 @@ pub struct ManArgs {
 
 impl ManArgs {
     /// Writes a page for each command that `program` defines.
-    ///
-    /// # Errors
-    /// Errors from creating the folder and the files.
     pub fn run(self, program: Command) -> Result<ExitCode> {
         // All users read these files, unlike all others that this program makes.
         umask(Mode::WGRP | Mode::WOTH);

@@ -60,9 +60,6 @@ impl From<KeepArg> for Keep {
 
 impl ConflictsArgs {
     /// Lists the conflicts, or resolves one.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let pairs = SyncPair::all(context);
         let synced = self.path.as_ref().and_then(|path| std::fs::canonicalize(path).ok());

@@ -18,9 +18,6 @@ pub struct FreeArgs {
 
 impl FreeArgs {
     /// Removes the local copy, and prints how much space is free now.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve(&self.path)?;
         context.answer(&store, ControlRequest::Free { path }, |answer: FreeAnswer| freed(&answer))

@@ -59,9 +59,6 @@ pub struct RestoreArgs {
 
 impl VersionsArgs {
     /// Lists the versions.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if let Some(project) = ProjectHistory::find(context, &self.path)? {
             return project.versions(context, listed).map(|()| ExitCode::SUCCESS);
@@ -75,9 +72,6 @@ impl VersionsArgs {
 
 impl DeletedArgs {
     /// Lists one page of what was deleted.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.purge {
             return purge(context, self.path);

@@ -31,9 +31,6 @@ pub struct PushArgs {
 
 impl PushArgs {
     /// Sends the changes, and prints what is left in all these projects together.
-    ///
-    /// # Errors
-    /// Errors of the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let drives = context.resolve_all_on_device(self.path.as_deref())?;
         let timeout = if self.wait { Duration::from_secs(self.timeout) } else { Duration::ZERO };

@@ -49,9 +49,6 @@ pub struct StatsArgs {
 
 impl GcArgs {
     /// Collects garbage, and prints why history had to stay.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let request = StoreRequest::Gc { accept_clock: self.accept_clock };
         let answer = progress::ask(&context.store()?, request.into())?;
@@ -66,9 +63,6 @@ impl GcArgs {
 
 impl ScrubArgs {
     /// Verifies the store.
-    ///
-    /// # Errors
-    /// Errors of [`ScrubAnswer::trouble`] and of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let answer = progress::ask(&context.store()?, StoreRequest::Scrub { rate: self.rate }.into())?;
         context.show(&answer, |answer: ScrubAnswer| scrubbed(&answer, context.common.verbose))?;
@@ -78,9 +72,6 @@ impl ScrubArgs {
 
 impl RebuildArgs {
     /// Rebuilds the index.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let request = StoreRequest::Rebuild { accept_loss: self.accept_loss };
         context.answer(&context.store()?, request.into(), |answer: RebuildAnswer| rebuilt(&answer))

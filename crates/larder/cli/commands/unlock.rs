@@ -19,9 +19,6 @@ pub struct UnlockArgs {
 
 impl UnlockArgs {
     /// Ends the locks, and lists them.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve(&self.path)?;
         context.answer(&store, ControlRequest::Unlock { path }, |locks: Vec<BrokenLock>| ended(&locks))

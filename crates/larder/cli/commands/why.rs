@@ -18,9 +18,6 @@ pub struct WhyArgs {
 
 impl WhyArgs {
     /// Prints the rule and the sizes.
-    ///
-    /// # Errors
-    /// Errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve(&self.path)?;
         context.answer(&store, ControlRequest::Why { path }, |answer: WhyAnswer| text(&answer))

@@ -33,9 +33,6 @@ enum DeviceCommand {
 
 impl DeviceArgs {
     /// Lists the devices, or removes one.
-    ///
-    /// # Errors
-    /// Errors of the calls.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = self.server.find(context)?;
         match self.command {

@@ -102,9 +102,6 @@ impl ProjectHistory {
     }
 
     /// Prints the versions of the path.
-    ///
-    /// # Errors
-    /// Errors of the call.
     pub fn versions(&self, context: &CliContext, text: fn(&[VersionAnswer]) -> String) -> Result<()> {
         let path = encoded(&self.path);
         let versions = self.server.list(&format!("{}/versions?path={path}", self.project))?;
@@ -115,9 +112,6 @@ impl ProjectHistory {
     }
 
     /// Prints up to `limit` entries that were deleted from the folder.
-    ///
-    /// # Errors
-    /// Errors of the call.
     pub fn deleted(
         &self,
         context: &CliContext,
@@ -133,9 +127,6 @@ impl ProjectHistory {
     }
 
     /// Restores the version with a number, that of a time, or the last one that is not the present one.
-    ///
-    /// # Errors
-    /// Errors of the call.
     pub fn restore(
         &self,
         context: &CliContext,

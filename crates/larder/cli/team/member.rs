@@ -76,9 +76,6 @@ struct MemberEntry {
 
 impl MemberArgs {
     /// Lists or changes the members of a project.
-    ///
-    /// # Errors
-    /// Errors of the calls.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         self.command.run(context, &self.server.find(context)?)
     }
@@ -86,9 +83,6 @@ impl MemberArgs {
 
 impl MemberCommand {
     /// Lists or changes the members of a project of `server`.
-    ///
-    /// # Errors
-    /// Errors of the calls.
     pub fn run(self, context: &CliContext, server: &TeamServer) -> Result<ExitCode> {
         let members =
             |project: &str| -> Result<String> { Ok(format!("{}/members", server.project(project)?)) };

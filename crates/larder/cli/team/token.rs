@@ -156,9 +156,6 @@ fn path(id: &str) -> String {
 
 /// Returns the devices and app passwords of `user`, or all that the caller may see, the oldest first;
 /// only those of one `kind` if it is given.
-///
-/// # Errors
-/// Errors of the calls.
 pub(super) fn all_tokens(server: &TeamServer, user: Option<&str>, kind: Option<TokenKind>) -> Result<Value> {
     let query = user.map(|user| format!("?user={}", encoded(user))).unwrap_or_default();
     let mut tokens: Vec<ListEntry<messages::TokenEntry>> = server.list(&format!("/api/tokens{query}"))?;
@@ -168,9 +165,6 @@ pub(super) fn all_tokens(server: &TeamServer, user: Option<&str>, kind: Option<T
 }
 
 /// Removes a device or an app password.
-///
-/// # Errors
-/// Errors of the call.
 pub(super) fn remove(context: &CliContext, server: &TeamServer, id: &str) -> Result<()> {
     server.ask("DELETE", &path(id), None)?;
     context.show(&json!({ "id": id }), |_: Value| format!("Removed {id}\n"))

@@ -109,9 +109,6 @@ impl UnfinishedUploads {
     }
 
     /// Lists them, or ends one.
-    ///
-    /// # Errors
-    /// Errors of the calls.
     pub(super) fn run(&self, context: &CliContext, server: &TeamServer) -> Result<ExitCode> {
         if let Some(id) = &self.cancel {
             server.ask("DELETE", &format!("/api/sync/upload/{}", encoded(id)), None)?;

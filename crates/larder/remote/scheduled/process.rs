@@ -57,9 +57,6 @@ pub struct SyncEnd {
 
 impl SyncProcess {
     /// Starts this program with `arguments`, which contain `--json`. It ends with the thread that calls this.
-    ///
-    /// # Errors
-    /// Errors from starting a process and a thread.
     pub fn start(arguments: &[OsString]) -> Result<Self> {
         let failed = |e| Error::io("starting `larder sync`", e);
         let (output, input) = std::io::pipe().map_err(failed)?;

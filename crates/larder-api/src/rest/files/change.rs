@@ -191,9 +191,6 @@ impl<'a> Change<'a> {
     }
 
     /// Describes a planned change after its commit.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub(super) fn outcome(&self, planned: &PlannedChange) -> Result<MadeChange> {
         let PlannedChange { ops, path, to, from, node, .. } = planned;
         if let Some(to) = to {

@@ -140,9 +140,6 @@ pub(crate) fn purge(call: &ApiCall) -> Outcome {
 }
 
 /// Returns the id of a deleted file.
-///
-/// # Errors
-/// Errors of the catalog.
 pub(super) fn sealed_id(team: &Team, entered: &ProjectHandle, gone: &Deleted) -> Result<String> {
     Ok(team.sealer()?.seal(&context(entered), &encoded(gone)))
 }

@@ -50,9 +50,6 @@ pub(crate) struct Deletion {
 
 /// Returns the text of a property that these clients need in a form of their own, or `None` for any other
 /// property. Blocks.
-///
-/// # Errors
-/// Errors of the catalog.
 pub(crate) fn text(service: &Service, live: LiveProp, listed: &ListedResource<'_>) -> Result<Option<String>> {
     let ListedResource { node, may_write, list, deletion } = *listed;
     let Some(fingerprint) = service.fingerprint() else { return Ok(None) };

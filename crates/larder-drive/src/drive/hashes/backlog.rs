@@ -83,9 +83,6 @@ impl HashBacklog {
     }
 
     /// Adds a file if the hash of its content is not known.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     fn look_at(&mut self, catalog: &dyn Catalog, node: NodeId) -> Result<()> {
         match catalog.node(node) {
             // It was deleted for good since, or is damaged, which must not stop the others.

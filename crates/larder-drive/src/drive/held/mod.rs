@@ -36,9 +36,6 @@ const SIZE_BYTES: u32 = chunker::AVG_BYTES as u32;
 impl Drive {
     /// Makes this drive fetch missing chunks from `source`. `cache` limits how many of them are stored. Does
     /// nothing if there is a source already.
-    ///
-    /// # Errors
-    /// Errors from the index, and from starting threads.
     pub fn fetch_held_from(&self, source: Arc<dyn ChunkSource>, cache: &Arc<HeldCache>) -> Result<()> {
         if self.fetch.get().is_none() {
             let parts = DriveParts { chunks: cache.over(self.parts.chunks.clone()), ..self.parts.clone() };
@@ -60,9 +57,6 @@ impl Drive {
     }
 
     /// Returns the record of a file's content if devices hold it.
-    ///
-    /// # Errors
-    /// Errors of the index.
     pub fn held_content(&self, file: &Node) -> Result<Option<HeldContent>> {
         match file.head().filter(|_| self.has_held()) {
             Some(head) => HeldContent::read(self.catalog(), head),
@@ -71,9 +65,6 @@ impl Drive {
     }
 
     /// Returns the name of a device that holds contents of the project; an empty one if it was removed.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn device_name(&self, id: &str) -> Result<String> {
         self.held_fetch().map_or_else(|| Ok(String::new()), |fetch| fetch.device_name(id))
     }
@@ -82,9 +73,6 @@ impl Drive {
     ///
     /// On a device, this asks the server, which may take some seconds, but only about a file that is not
     /// completely on the device. For other files, and without an answer, the result is empty.
-    ///
-    /// # Errors
-    /// Errors of the store.
     pub fn held_by(&self, file: &Node) -> Result<Vec<String>> {
         if let Some(fetch) = self.fetching() {
             let state = self.local_state(file)?.0;
@@ -225,9 +213,6 @@ impl Drive {
 
     /// Returns the holders of a file's content, or else of its newest version that devices hold. `None` also
     /// for a file that does not exist any more.
-    ///
-    /// # Errors
-    /// Errors of the index.
     pub fn held_in(&self, file: NodeId) -> Result<Option<HeldContent>> {
         Ok(existing(HeldContent::of_file(self.catalog(), file))?.flatten())
     }
@@ -236,9 +221,6 @@ impl Drive {
     /// have all of its chunks. The first of these commits requests the rest. Changes nothing if all of the
     /// content is here, or if its holders are known, or if there are none. Calls `holders` only if they are
     /// needed.
-    ///
-    /// # Errors
-    /// Errors of the index, and of `holders`.
     pub fn hold_made(&self, head: &Head, holders: impl Fn() -> Result<Vec<Holder>>) -> Result<()> {
         // Like the search of a commit, this one does not end with its client.
         if !self.has_held() || !stop::finish(|| self.lacks(head))? {

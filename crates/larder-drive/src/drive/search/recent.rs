@@ -109,9 +109,6 @@ impl KnownFiles {
 
 impl Drive {
     /// Returns up to `limit` files that changed last, the newest first.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn recent_files(&self, limit: usize) -> Result<Vec<FoundEntry>> {
         let ids = self.recent.ids()?;
         let mut found = Vec::with_capacity(limit.min(ids.len()));

@@ -57,9 +57,6 @@ pub(super) struct FolderIndex {
 
 impl FolderIndex {
     /// Creates an index that has read nothing yet.
-    ///
-    /// # Errors
-    /// Errors of the catalog.
     pub fn new(folder: NodeId, step_len: usize, catalog: &dyn Catalog) -> Result<Self> {
         // Entries that change while the folder is read are looked up again afterwards.
         let followed = catalog.now()?;

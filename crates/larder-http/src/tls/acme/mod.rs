@@ -80,9 +80,6 @@ pub struct Renewal {
 
 /// Loads the certificate in the data directory. If there is none, or it is damaged, the server makes one for
 /// `domains`, for the time until the authority has signed another.
-///
-/// # Errors
-/// Errors of the disk.
 pub fn load(data: &Path, domains: Vec<String>) -> Result<Tls> {
     let file = data.join(CERTIFICATE);
     let origin = || "--tls-acme".to_owned();

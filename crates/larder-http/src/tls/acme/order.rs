@@ -42,9 +42,6 @@ impl HttpClient for Requests {
 }
 
 /// Registers at the authority. Returns the credentials of the new account.
-///
-/// # Errors
-/// Errors of the authority, and from reaching it.
 pub(crate) async fn register(client: WebClient, settings: &AcmeSettings) -> Result<Value, Error> {
     let contact = settings.email.as_ref().map(|address| format!("mailto:{address}"));
     let contact: Vec<&str> = contact.as_deref().into_iter().collect();
@@ -60,9 +57,6 @@ pub(crate) async fn register(client: WebClient, settings: &AcmeSettings) -> Resu
 }
 
 /// Orders a certificate for `domains`. Returns its key and its chain in PEM.
-///
-/// # Errors
-/// Errors of the authority, and from reaching it.
 pub(crate) async fn order(
     client: WebClient,
     credentials: Value,

@@ -43,9 +43,6 @@ struct KnownContent {
 
 impl HeldMarks<'_> {
     /// Notes that a catalog refers to a content.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn mark_referenced(&mut self, project: ProjectNumber, head: &Head) -> Result<ChunkRetention> {
         let key = (project, head.digest());
         if let Some(known) = self.known.get_mut(&key) {
@@ -75,9 +72,6 @@ impl HeldMarks<'_> {
 
 impl KvCatalog {
     /// Returns the held contents of all projects. This is the catalog of `home`.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(crate) fn held_marks<'a>(&self, is_new: IsNew<'a>) -> Result<HeldMarks<'a>> {
         let mut marks = HeldMarks { is_new: Some(is_new), ..HeldMarks::default() };
         self.each_held(|key, value| {
@@ -90,18 +84,12 @@ impl KvCatalog {
     }
 
     /// Returns true if devices hold a content of any project.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(crate) fn is_held(&self, (project, digest): &HeldKey) -> Result<bool> {
         let kv = ProjectKv::new(self.kv.clone(), *project);
         Ok(kv.get(&keys::record(RawTable::Held, digest))?.is_some())
     }
 
     /// Calls `visit` for the record of each held content of all projects.
-    ///
-    /// # Errors
-    /// Errors from the index and of `visit`.
     pub(crate) fn each_held(&self, mut visit: impl FnMut(HeldKey, &[u8]) -> Result<()>) -> Result<()> {
         let own = keys::record(RawTable::Held, b"");
         self.each(&own, |key, value| {

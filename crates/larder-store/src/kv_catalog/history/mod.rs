@@ -125,9 +125,6 @@ impl KvCatalog {
     /// must not purge history meanwhile, and chunks that are referenced later must be leased. Pages that
     /// scrub set aside and that cannot be read are skipped and counted. If there are any, chunks that were
     /// not reported may still be in use.
-    ///
-    /// # Errors
-    /// Errors from the index and from reading other pages.
     pub fn mark(&self, chunks: &dyn ChunkStore, mut live: impl FnMut(&ChunkId)) -> Result<u64> {
         self.mark_by_project(chunks, &mut HeldMarks::default(), |_, id, _| live(id))
     }

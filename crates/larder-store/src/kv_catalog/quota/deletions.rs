@@ -10,9 +10,6 @@ use std::collections::HashSet;
 
 impl Txn<'_> {
     /// Returns the changes of this commit to the set of deleted files. Call it after the last operation.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn deletions(&self) -> Result<Deletions> {
         let mut found = Deletions::default();
         let mut seen = HashSet::new();

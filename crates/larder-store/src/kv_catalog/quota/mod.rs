@@ -125,9 +125,6 @@ impl DeletedFiles {
 
 impl KvCatalog {
     /// Returns the bytes of all files that are not deleted.
-    ///
-    /// # Errors
-    /// Errors from the index.
     pub(super) fn bytes_in_use(&self) -> Result<u64> {
         let mut attempts = 0;
         loop {
@@ -173,9 +170,6 @@ impl KvCatalog {
     /// Returns the quota that `commit` expects. If it would refuse the commit, first counts the deleted files
     /// that are not known yet; likewise before a purge. This may take time, so it comes before the commit
     /// takes its lock.
-    ///
-    /// # Errors
-    /// Errors from the index.
     fn quota_of(&self, commit: &Commit) -> Result<Option<Quota>> {
         let is_purge = matches!(commit.ops[..], [Op::PurgeHistory { .. }]);
         if is_purge && !self.deleted.lock().folders.is_empty() {

@@ -92,9 +92,6 @@ pub(crate) struct LogEndGuard<'a> {
 impl Appender {
     /// Continues the log at the end of `unsynced`, the part that does not count as durable. Creates the
     /// segment of that position if it does not exist.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn open(
         segments: Arc<Segments>,
         segment_bytes: u32,

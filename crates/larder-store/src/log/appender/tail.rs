@@ -95,9 +95,6 @@ impl Tail {
 
     /// Cuts the tail off `file`, the current segment, in which the log ends at `log_end`. Also gives back the
     /// blocks that were allocated ahead: ftruncate(2) does so even if the length stays the same.
-    ///
-    /// # Errors
-    /// Returns errors of ftruncate(2).
     pub(super) fn cut(&mut self, file: &DiskFile, log_end: LogPosition) -> Result<()> {
         if self.end.max(self.allocated_end) > log_end {
             file.truncate(log_end.offset().into())?;

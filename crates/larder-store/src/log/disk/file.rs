@@ -46,9 +46,6 @@ impl DiskFile {
     }
 
     /// Returns `len` bytes at `offset`, or fewer at the end of the file.
-    ///
-    /// # Errors
-    /// Returns errors of pread(2).
     pub(crate) fn read_at(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
         if let Some(trace) = &self.trace {
             trace.check(IoOperation::Read).map_err(|e| self.failed("read", e))?;
@@ -175,9 +172,6 @@ impl DiskFile {
     }
 
     /// Cuts or extends the file to `len` bytes.
-    ///
-    /// # Errors
-    /// Returns errors of ftruncate(2).
     pub(crate) fn truncate(&self, len: u64) -> Result<()> {
         self.file.set_len(len).map_err(|e| self.failed("truncate", e))?;
         if let Some(trace) = &self.trace {
@@ -187,9 +181,6 @@ impl DiskFile {
     }
 
     /// Returns the length of the file in bytes.
-    ///
-    /// # Errors
-    /// Returns errors of fstat(2).
     pub(crate) fn len(&self) -> Result<u64> {
         Ok(self.file.metadata().map_err(|e| self.failed("stat", e))?.len())
     }

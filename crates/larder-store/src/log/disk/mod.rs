@@ -23,9 +23,6 @@ pub struct Disk {
 }
 
 /// Returns the free bytes that this process may use, and the size of the file system of `path` in bytes.
-///
-/// # Errors
-/// Returns errors of statvfs(2).
 pub(crate) fn free_bytes(path: &Path) -> io::Result<(u64, u64)> {
     let stat = fs::statvfs(path)?;
     Ok((stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))
@@ -58,9 +55,6 @@ impl Disk {
 
     /// Creates the data directory, and those above it, where they do not exist. Only this user can enter new
     /// ones. Their names survive a power cut.
-    ///
-    /// # Errors
-    /// Returns errors of mkdir(2) and fsync(2).
     pub fn make_root(&self) -> Result<()> {
         let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
         let missing = self.root.ancestors().take_while(is_missing).count();
@@ -74,9 +68,6 @@ impl Disk {
     }
 
     /// Creates the folder `name` if it does not exist. [`Disk::replace`] makes its name durable.
-    ///
-    /// # Errors
-    /// Returns errors of mkdir(2).
     pub(crate) fn make_folder(&self, name: &str) -> Result<()> {
         std::fs::create_dir_all(self.path(name)).map_err(|e| self.failed("create", name, e))
     }
@@ -106,9 +97,6 @@ impl Disk {
     }
 
     /// Returns the content of the file `name`, or `None` if it does not exist.
-    ///
-    /// # Errors
-    /// Returns errors of open(2) and read(2).
     pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
         match std::fs::read(self.path(name)) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -134,9 +122,6 @@ impl Disk {
     }
 
     /// Renames `from` to `to`.
-    ///
-    /// # Errors
-    /// Returns errors of rename(2).
     pub(crate) fn rename(&self, from: &str, to: &str) -> Result<()> {
         std::fs::rename(self.path(from), self.path(to)).map_err(|e| self.failed("rename", from, e))?;
         self.record(|| IoEvent::Rename(from.to_owned(), to.to_owned()));
@@ -144,9 +129,6 @@ impl Disk {
     }
 
     /// Deletes the file `name` if it exists.
-    ///
-    /// # Errors
-    /// Returns errors of unlink(2).
     pub(crate) fn remove(&self, name: &str) -> Result<()> {
         match std::fs::remove_file(self.path(name)) {
             Ok(()) => self.record(|| IoEvent::Remove(name.to_owned())),

@@ -252,9 +252,6 @@ impl Engine {
     }
 
     /// Deletes the chunks in `dead`, unless a lease or `spares` protects them by now.
-    ///
-    /// # Errors
-    /// Returns errors of writing.
     pub(crate) fn delete_all(
         &self,
         dead: &[Dead],

@@ -23,9 +23,6 @@ pub(crate) type OwnedEdit = (Vec<u8>, Option<Vec<u8>>);
 impl Engine {
     /// Returns the approximate number of live bytes in segment `number`, or `None` if it is damaged or cannot
     /// be read. `oldest` is true for the first segment of the log.
-    ///
-    /// # Errors
-    /// Returns errors of opening the segment and of the index.
     pub(crate) fn live_bytes(&self, number: u32, oldest: bool, pace: Pace<'_>) -> Result<Option<u64>> {
         let mut used = 0;
         let whole = self.each_record(number, pace, |header, payload| {
@@ -45,9 +42,6 @@ impl Engine {
 
     /// Appends the live records of segment `number` to the log again. Returns their size in bytes, or `None`
     /// if the segment is damaged or cannot be read and must not be deleted.
-    ///
-    /// # Errors
-    /// Returns errors of opening the segment, of writing and of the index.
     pub(crate) fn move_live(&self, number: u32, oldest: bool, pace: Pace<'_>) -> Result<Option<u64>> {
         let mut moved = 0;
         let mut waiting = Vec::new();

@@ -98,9 +98,6 @@ impl Forecast {
 
 impl Engine {
     /// Returns the approximate length of the log in bytes. This is cheap.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn log_bytes(&self) -> Result<u64> {
         self.segments.bytes(self.appender.end())
     }

@@ -177,9 +177,6 @@ impl Engine {
 
     /// Writes a new record for the chunk at `location`, whose body is intact but whose header is damaged. A
     /// rebuild finds chunks only by their headers.
-    ///
-    /// # Errors
-    /// Returns errors of reading, of writing and of the index.
     pub(crate) fn store_again(&self, id: &ChunkId, location: RecordLocation) -> Result<()> {
         if self.location(id)? != Some(location) {
             return Ok(());

@@ -30,9 +30,6 @@ const NOWHERE: RecordLocation =
 
 /// Returns the holes that may have contained something that is now missing. `is_there` returns true if the
 /// index has a key.
-///
-/// # Errors
-/// Returns errors of `is_there`.
 pub(crate) fn unknown(mut holes: Vec<Hole>, is_there: impl Fn(&[u8]) -> Result<bool>) -> Result<Vec<Hole>> {
     let mut outcome = Ok(());
     holes.retain(|hole| match is_there(&key(hole)) {

@@ -184,9 +184,6 @@ impl Engine {
     }
 
     /// Fills `fresh` from the log in `span`. Returns the holes whose content it may lack.
-    ///
-    /// # Errors
-    /// Returns errors of the disk and of the index.
     pub(crate) fn refill(
         &self,
         fresh: &Index,

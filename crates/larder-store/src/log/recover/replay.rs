@@ -266,9 +266,6 @@ impl<'a> IndexBuilder<'a> {
     }
 
     /// Adds an edit.
-    ///
-    /// # Errors
-    /// Returns errors of the index.
     pub(crate) fn take(&mut self, found: ReplayedEdit) -> Result<()> {
         self.quarantined |= found.key.first() == Some(&slot::QUARANTINED);
         if self.quarantined && found.key.first() == Some(&slot::CHUNK) && found.slot.is_some() {

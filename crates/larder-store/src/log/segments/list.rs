@@ -33,9 +33,6 @@ pub(super) struct SegmentList {
 impl SegmentList {
     /// Reads the list. If `is_current` is false, deletes it instead, because listed segments may have been
     /// deleted since. A damaged or unreadable list counts as empty: it must not prevent a start.
-    ///
-    /// # Errors
-    /// Returns errors of unlink(2) and fsync(2).
     pub(super) fn open(disk: Arc<Disk>, format: Format, is_current: bool) -> Result<Self> {
         if !is_current {
             disk.remove(NAME)?;

@@ -34,9 +34,6 @@ pub(crate) struct Segments {
 
 impl Segments {
     /// Finds the segments on the disk. `has_list` is true if their list is up to date.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn open(disk: Arc<Disk>, format: Format, has_list: bool) -> Result<Self> {
         let numbers = Mutex::new(numbers(&disk)?);
         let list = Mutex::new(SegmentList::open(disk.clone(), format, has_list)?);
@@ -76,9 +73,6 @@ impl Segments {
     }
 
     /// Removes the missing segments from the list, because they are lost for good.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn give_up_missing(&self) -> Result<()> {
         let mut list = self.list.lock();
         let missing = list.missing(&self.numbers.lock());
@@ -98,9 +92,6 @@ impl Segments {
 
     /// Returns the total length in bytes of a log that ends at `end`. After the first call this takes
     /// about 10 ns per segment.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn bytes(&self, end: LogPosition) -> Result<u64> {
         let numbers = self.numbers();
         let mut lengths = self.lengths.lock();
@@ -167,9 +158,6 @@ impl Segments {
 
     /// Returns the length of the previous segment when segment `number` was created, or 0 if that is unknown.
     /// Returns `None` if the header of `number` is damaged.
-    ///
-    /// # Errors
-    /// Returns errors of the disk.
     pub(crate) fn predecessor_bytes(&self, number: u32) -> Result<Option<u32>> {
         let bytes = self.file(number)?.read_at(0, HEADER_BYTES)?;
         let found = bytes.as_array().and_then(|bytes| Format::decode_segment(bytes, number));
@@ -206,17 +194,11 @@ impl Segments {
     }
 
     /// Deletes the record of a failed sync.
-    ///
-    /// # Errors
-    /// Returns errors of unlink(2).
     pub(crate) fn clear_failed_sync(&self) -> Result<()> {
         self.disk.remove(SYNC_FAILED)
     }
 
     /// Drops the segments from `from` on from the page cache, so that they are read from the disk.
-    ///
-    /// # Errors
-    /// Returns errors of fdatasync(2).
     pub(crate) fn evict_cached(&self, from: u32) -> Result<()> {
         for number in self.numbers().into_iter().filter(|number| *number >= from) {
             let file = self.file(number)?;
@@ -228,9 +210,6 @@ impl Segments {
     }
 
     /// Makes the names of the segments durable.
-    ///
-    /// # Errors
-    /// Returns errors of fsync(2).
     pub(crate) fn sync_names(&self) -> Result<()> {
         self.disk.sync_folder(FOLDER)
     }
@@ -298,9 +277,6 @@ impl Segments {
 }
 
 /// Returns the format of the store to which the newest segment with an intact header belongs.
-///
-/// # Errors
-/// Returns errors of the disk.
 pub(crate) fn format_on(disk: &Disk) -> Result<Option<Format>> {
     for number in numbers(disk)?.into_iter().rev() {
         let bytes = disk.open(&name(number))?.read_at(0, HEADER_BYTES)?;

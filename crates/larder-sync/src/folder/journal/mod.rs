@@ -196,9 +196,6 @@ impl Journal {
     }
 
     /// Forgets the common state of all paths. The local items keep their second names.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub(super) fn start_over(&mut self, pair: Pair) -> Result<()> {
         self.synced.clear();
         self.times.clear();

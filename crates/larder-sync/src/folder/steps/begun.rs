@@ -41,9 +41,6 @@ impl Round<'_> {
     }
 
     /// Finds out which steps an interrupted run has done, and records these.
-    ///
-    /// # Errors
-    /// Errors of the journal, and from reaching the server.
     pub(crate) fn settle_begun(&self) -> Result<()> {
         let begun = self.journal.lock().begun().clone();
         let mut records = Vec::new();

@@ -26,9 +26,6 @@ type Made = HashMap<TreePath, NodeId>;
 
 impl Round<'_> {
     /// Carries out a plan.
-    ///
-    /// # Errors
-    /// Errors of the journal, and from reaching the server.
     pub(super) fn carry_out(&self, plan: SyncPlan) -> Result<()> {
         let mut records = Vec::new();
         let mut arranged = Vec::new();

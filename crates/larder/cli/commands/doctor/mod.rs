@@ -50,9 +50,6 @@ struct Finding {
 impl DoctorArgs {
     /// Runs all checks, and prints the results or writes them to a file. The exit code is 1 if any printed
     /// check failed.
-    ///
-    /// # Errors
-    /// Errors from reading the mount table and from writing the file.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let findings = check(context)?;
         match self.bundle {

@@ -19,9 +19,6 @@ const CHECK: Duration = Duration::from_millis(200);
 const END_WAIT: Duration = Duration::from_secs(60);
 
 /// Waits until the mount at `dir` is gone. SIGTERM and SIGINT unmount it.
-///
-/// # Errors
-/// Errors from reading the mount table, and from unmounting.
 pub fn stay(settings: &StoreSettings, dir: &Path) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|e| Error::io("starting a thread", e))?.block_on(last(settings, dir))

@@ -61,9 +61,6 @@ pub struct MountArgs {
 
 impl MountArgs {
     /// Mounts a data directory or a server's projects.
-    ///
-    /// # Errors
-    /// Errors from opening the drive, from the server and from mounting.
     pub fn run(mut self, context: &CliContext) -> Result<ExitCode> {
         check_source(&self.source, self.dir.as_deref())?;
         let address = connect::address(&self.source, self.dir.is_none());

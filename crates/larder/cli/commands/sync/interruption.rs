@@ -13,9 +13,6 @@ use std::time::Duration;
 const END_WAIT: Duration = Duration::from_secs(5);
 
 /// Ends the calls to the server at a signal, which also ends the run. The result is true from then on.
-///
-/// # Errors
-/// Errors from installing the handlers, and from starting a thread.
 pub fn end_calls(origin: &Arc<HttpOrigin>) -> Result<Arc<AtomicBool>> {
     let mut signals = Signals::listen()?;
     let was_interrupted = Arc::new(AtomicBool::new(false));

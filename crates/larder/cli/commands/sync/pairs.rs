@@ -68,9 +68,6 @@ impl SyncPair {
     }
 
     /// Saves which folders these are, unless that is saved already.
-    ///
-    /// # Errors
-    /// Errors of the disk.
     pub fn save(&self) -> Result<()> {
         let local = text_of(self.local.as_os_str().as_bytes());
         let record = PairRecord { local, remote: self.remote.clone() };

@@ -35,9 +35,6 @@ pub struct UpArgs {
 
 impl UpArgs {
     /// Serves the drive, and mounts it.
-    ///
-    /// # Errors
-    /// Errors from opening the drive, the listening socket and the mount point.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.service {
             return service::take_over(context, self.server.listen).map(|()| ExitCode::SUCCESS);
