@@ -130,8 +130,7 @@ fn apply_entries(
         }
         let count = shared_count(rest, count_max);
         let (entries, left) = rest.split_at(count);
-        let fits = |bytes: usize| bytes <= ANSWER_BYTES;
-        if count > 1 && !touched.bytes_with(drive, entries).is_ok_and(fits) {
+        if count > 1 && !touched.bytes_with(drive, entries).is_ok_and(|bytes| bytes <= ANSWER_BYTES) {
             // Fewer of them may fill the response. An unreadable folder fails only its own entries.
             count_max = count / 2;
             continue;

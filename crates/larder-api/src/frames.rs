@@ -135,8 +135,9 @@ impl FrameStream {
                     let JobResult { progress, batch, arrival } = job.await?;
                     self.ready = batch;
                     if let Some(arrival) = arrival {
-                        let ended = |_| Err(Error::unavailable("the server is shutting down"));
-                        arrival.await.unwrap_or_else(ended)?;
+                        arrival
+                            .await
+                            .unwrap_or_else(|_| Err(Error::unavailable("the server is shutting down")))?;
                         self.work = Work::Idle(progress);
                     } else if progress.at < progress.frames.chunks.len() {
                         self.start_job(progress);

@@ -131,9 +131,9 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if it is not a number.
     pub(crate) fn rules(&self) -> Result<Option<u64>, Failure> {
-        let number =
-            |text: String| text.parse().map_err(|_| Failure::invalid("rules", "expected a version number"));
-        self.text("rules")?.map(number).transpose()
+        self.text("rules")?
+            .map(|text| text.parse().map_err(|_| Failure::invalid("rules", "expected a version number")))
+            .transpose()
     }
 
     /// Returns the number of bytes in `growth`, or 0 if it is absent.

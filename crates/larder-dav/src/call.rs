@@ -101,8 +101,8 @@ impl DavCall {
 
     /// Returns true if the client is one of Nextcloud or ownCloud for desktops.
     pub(crate) fn is_from_desktop(&self) -> bool {
-        let is_desktop = |agent: &str| agent.contains("mirall");
-        self.service.is_nextcloud() && self.text("user-agent").ok().flatten().is_some_and(is_desktop)
+        self.service.is_nextcloud()
+            && self.text("user-agent").ok().flatten().is_some_and(|agent| agent.contains("mirall"))
     }
 
     /// Returns 403 for users who may only read, and for changes of the list of projects.

@@ -137,8 +137,8 @@ fn raises(op: &Op) -> bool {
 /// names.
 fn check_name(op: &Op) -> Result<()> {
     let Op::SetXattr { name, value: Some(value), .. } = op else { return Ok(()) };
-    let in_space = |space: &&[u8]| name.len() > space.len() && name.starts_with(space);
-    let is_plain = SPACES.iter().any(in_space) && !name.starts_with(MADE_UP);
+    let is_plain = SPACES.iter().any(|space| name.len() > space.len() && name.starts_with(space))
+        && !name.starts_with(MADE_UP);
     let is_acl = [acl::ACCESS, acl::DEFAULT].contains(&&name[..]) && Acl::decode(value).is_ok();
     if is_plain || is_acl || is_dead_property(name, value) {
         return Ok(());

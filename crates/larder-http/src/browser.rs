@@ -221,8 +221,9 @@ pub(crate) fn host<B>(request: &Request<B>, proxies: usize) -> Option<Authority>
     let headers = request.headers();
     let forwarded = if proxies > 0 { forwarded::host(headers, proxies) } else { None };
     let forwarded = forwarded.and_then(|host| host.parse().ok());
-    let named = || headers.get(header::HOST).and_then(|host| host.to_str().ok()?.trim().parse().ok());
-    forwarded.or_else(|| request.uri().authority().cloned()).or_else(named)
+    forwarded
+        .or_else(|| request.uri().authority().cloned())
+        .or_else(|| headers.get(header::HOST).and_then(|host| host.to_str().ok()?.trim().parse().ok()))
 }
 
 /// Returns true if a page of another site than one of `hosts` caused a request.

@@ -125,9 +125,9 @@ impl DavProjects {
         let mut projects = self.api.enter_all(&caller).await?;
         let concerned = move |team: &Team, caller: &Caller| {
             if let Some(id) = place.file_id() {
-                let has_file =
-                    |project: &ProjectHandle| project.drive.node(node_of(id, first_id(project))).is_ok();
-                let found = projects.iter().position(has_file);
+                let found = projects
+                    .iter()
+                    .position(|project| project.drive.node(node_of(id, first_id(project))).is_ok());
                 let found = found.ok_or_else(|| Error::not_found("there is no such file"))?;
                 projects = vec![projects.swap_remove(found)];
             }

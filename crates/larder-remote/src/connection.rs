@@ -328,8 +328,8 @@ impl ApiClient {
         if !answer.is_packed {
             return Ok(all.freeze());
         }
-        let invalid = |e| self.peer.invalid_response("invalid compressed data").with_source(e);
-        let text = unpack(&all).map_err(invalid)?;
+        let text =
+            unpack(&all).map_err(|e| self.peer.invalid_response("invalid compressed data").with_source(e))?;
         if text.len() > JSON_MAX_BYTES { Err(self.too_long()) } else { Ok(text.into()) }
     }
 

@@ -97,9 +97,9 @@ impl DirectDevices {
     fn device(&self, server: &ApiClient, way: &WireWay) -> Option<Arc<DirectDevice>> {
         let WireWay { address, fingerprint, .. } = way;
         let mut devices = self.0.lock();
-        let is_same =
-            |device: &&Arc<DirectDevice>| (&device.address, &device.fingerprint) == (address, fingerprint);
-        if let Some(known) = devices.iter().find(is_same) {
+        if let Some(known) =
+            devices.iter().find(|device| (&device.address, &device.fingerprint) == (address, fingerprint))
+        {
             return Some(known.clone());
         }
         let hash: [u8; 32] = hex::bytes(fingerprint)?.try_into().ok()?;

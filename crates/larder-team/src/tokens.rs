@@ -114,8 +114,8 @@ impl Tokens {
             let what = format!("user {user} has {TOKENS_MAX} devices and app passwords: remove one first");
             return Err(Error::denied(what));
         }
-        let new_id = || Token::new_id(self.random);
-        let id = earlier.as_ref().map_or_else(new_id, |earlier| earlier.record.id.clone());
+        let id =
+            earlier.as_ref().map_or_else(|| Token::new_id(self.random), |earlier| earlier.record.id.clone());
         let (secret, key) = Token::secret(self.random);
         let user = user.clone();
         let token =

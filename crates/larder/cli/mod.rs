@@ -190,8 +190,7 @@ pub fn run() -> ExitCode {
         }
         _ => CliContext::load(common),
     };
-    let run = |context: CliContext| command.run(&context).map_err(|error| context.explain(error));
-    match context.and_then(run) {
+    match context.and_then(|context| command.run(&context).map_err(|error| context.explain(error))) {
         Ok(code) => code,
         Err(error) => failure::report(&error, as_json),
     }

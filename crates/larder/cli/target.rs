@@ -90,8 +90,8 @@ impl DriveTarget {
 
 /// Returns true if `mount` shows the project at `address`.
 pub fn shows(mount: &MountEntry, address: &RemoteAddress) -> bool {
-    let is_there = |at: RemoteAddress| at.server == address.server;
-    let is_of_server = RemoteAddress::read(&mount.source).ok().flatten().is_some_and(is_there);
+    let is_of_server =
+        RemoteAddress::read(&mount.source).ok().flatten().is_some_and(|at| at.server == address.server);
     is_of_server && has_project(mount, address.project.as_ref())
 }
 

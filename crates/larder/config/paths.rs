@@ -102,8 +102,8 @@ pub fn no_home() -> Error {
 /// Returns the directory that the XDG variable `variable` names, else `below_home` in the home directory.
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
 fn user_directory(variable: &str, below_home: &str) -> Option<PathBuf> {
-    let absolute = |path: PathBuf| path.is_absolute().then_some(path);
-    let set = std::env::var_os(variable).map(PathBuf::from).and_then(absolute);
+    let set =
+        std::env::var_os(variable).map(PathBuf::from).and_then(|path| path.is_absolute().then_some(path));
     set.or_else(|| home().map(|home| home.join(below_home)))
 }
 

@@ -303,8 +303,9 @@ impl Read for CheckedStream<'_> {
 
 /// Returns the error of a connection: that of [`CheckedStream::check`], or that it was closed.
 fn broken(error: io::Error) -> Error {
-    let closed = |error: io::Error| Error::unavailable("the server closed the connection").with_source(error);
-    error.downcast().unwrap_or_else(closed)
+    error
+        .downcast()
+        .unwrap_or_else(|error| Error::unavailable("the server closed the connection").with_source(error))
 }
 
 /// Returns true for an error of [`broken`], and false for one that the server answered.

@@ -171,8 +171,7 @@ impl Operator {
     }
 
     fn metrics(&self) -> Result<String> {
-        let none = || needs_server("there are no metrics");
-        let metrics = &self.daemon.as_ref().ok_or_else(none)?.metrics;
+        let metrics = &self.daemon.as_ref().ok_or_else(|| needs_server("there are no metrics"))?.metrics;
         Ok(metrics.text(self.drive().usage_seen_by(SeenBy::Payer).ok()))
     }
 
@@ -204,8 +203,8 @@ impl Operator {
         options: &[String],
         policy: MountPolicy,
     ) -> Result<MountPoint> {
-        let alone = || Error::unsupported("a mount needs a process that keeps running");
-        let mounts = self.mounts().ok_or_else(alone)?;
+        let mounts =
+            self.mounts().ok_or_else(|| Error::unsupported("a mount needs a process that keeps running"))?;
         self.opened.set_mount_policy(policy);
         mounts.add(&self.opened.drive, &source, &dir, &self.opened.mount_options(options))?;
         Ok(MountPoint { dir })

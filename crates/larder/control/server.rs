@@ -205,8 +205,9 @@ async fn read_request(stream: &UnixStream) -> std::io::Result<(Vec<u8>, Option<P
     let mut part = vec![0; READ_BYTES];
     while !line.ends_with(b"\n") && line.len() < REQUEST_MAX_BYTES {
         stream.readable().await?;
-        let receive = || PassedMount::receive(stream.as_fd(), &mut part, &mut passed);
-        match stream.try_io(Interest::READABLE, receive) {
+        match stream
+            .try_io(Interest::READABLE, || PassedMount::receive(stream.as_fd(), &mut part, &mut passed))
+        {
             Ok(0) => break,
             Ok(read) => line.extend_from_slice(&part[..read]),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}

@@ -100,8 +100,9 @@ impl RemoteAddress {
     /// drive; the first time also errors from reaching the server.
     pub fn prepare(&self, data: Option<PathBuf>) -> Result<PathBuf> {
         let server = RegisteredServer::load(&self.server)?;
-        let usual = || devices_folder(&self.server).map(|folder| folder.join(&self.project));
-        let data = data.or_else(usual).ok_or_else(paths::no_home)?;
+        let data = data
+            .or_else(|| devices_folder(&self.server).map(|folder| folder.join(&self.project)))
+            .ok_or_else(paths::no_home)?;
         let data = std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
         let id = match Self::read(&data)? {
             Some(there) if there.server == self.server && there.project == self.project => return Ok(data),

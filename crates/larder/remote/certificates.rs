@@ -15,8 +15,9 @@ pub fn trusted(text: Option<&str>) -> Result<Vec<TrustAnchor>> {
     if let Some(digits) = pem.strip_prefix(FINGERPRINT) {
         // OpenSSL writes colons between the bytes.
         let hash = hex::bytes(&digits.replace(':', "")).and_then(|bytes| bytes.try_into().ok());
-        let wrong = || Error::invalid("--fingerprint: expected 64 hexadecimal digits");
-        return Ok(vec![TrustAnchor::Fingerprint(hash.ok_or_else(wrong)?)]);
+        return Ok(vec![TrustAnchor::Fingerprint(
+            hash.ok_or_else(|| Error::invalid("--fingerprint: expected 64 hexadecimal digits"))?,
+        )]);
     }
     let wrong = |e| Error::invalid("--ca: the file contains no PEM certificates").with_source(format!("{e}"));
     let found: Vec<_> =

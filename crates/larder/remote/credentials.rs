@@ -159,8 +159,8 @@ impl RegisteredServer {
         let url = self.url.clone();
         let token = move || Self::load(&url).ok().map(|server| server.token);
         let url = self.url.clone();
-        let trust = move || trusted(Self::load(&url).ok()?.ca.as_deref()).ok();
-        Ok(connection.renewed(Box::new(token), Box::new(trust)))
+        Ok(connection
+            .renewed(Box::new(token), Box::new(move || trusted(Self::load(&url).ok()?.ca.as_deref()).ok())))
     }
 }
 

@@ -210,9 +210,9 @@ impl Source {
     /// Returns true if the file has the content that it had when the upload began.
     fn is_unchanged(&self) -> bool {
         let before = &self.metadata;
-        let is_same =
-            |now: Metadata| now.len() == before.len() && now.modified().ok() == before.modified().ok();
-        self.file.metadata().is_ok_and(is_same)
+        self.file
+            .metadata()
+            .is_ok_and(|now| now.len() == before.len() && now.modified().ok() == before.modified().ok())
     }
 
     fn changed(&self) -> Error {

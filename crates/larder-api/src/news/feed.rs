@@ -148,8 +148,9 @@ impl EventReader {
         // Counted first: a commit in between then causes an extra look, not a missing event.
         let commits = *self.service.news.commits.borrow();
         let page = self.page(after, MESSAGE_ENTRIES);
-        let is_lost = |error: &Error| matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt);
-        let resync = page.as_ref().is_err_and(is_lost);
+        let resync = page
+            .as_ref()
+            .is_err_and(|error| matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt));
         let FeedPage { events, next, more } = if resync {
             let next = self.service.drive.catalog().now()?;
             FeedPage { events: Vec::new(), next, more: false }

@@ -73,8 +73,9 @@ impl ApiCall {
     /// # Errors
     /// 401 for one without credentials.
     pub(crate) fn by(&self) -> Result<&Caller, Failure> {
-        let missing = || Failure::new(StatusCode::UNAUTHORIZED, ErrorKind::Denied, "log in first");
-        self.caller.as_ref().ok_or_else(missing)
+        self.caller
+            .as_ref()
+            .ok_or_else(|| Failure::new(StatusCode::UNAUTHORIZED, ErrorKind::Denied, "log in first"))
     }
 
     /// Returns the client, with or without credentials; `None` for a command on the server's machine.

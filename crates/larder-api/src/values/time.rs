@@ -24,8 +24,7 @@ fn in_utc(at: Timestamp) -> jiff::Timestamp {
 pub(crate) fn parse(field: &str, text: &str) -> Result<Timestamp, Failure> {
     let at: Option<jiff::Timestamp> = text.parse().ok();
     let at = at.and_then(|at| i64::try_from(at.as_nanosecond()).ok());
-    let wrong = || Failure::invalid(field, "expected a time such as 2027-03-20T14:00:00Z");
-    at.map(Timestamp).ok_or_else(wrong)
+    at.map(Timestamp).ok_or_else(|| Failure::invalid(field, "expected a time such as 2027-03-20T14:00:00Z"))
 }
 
 #[cfg(test)]

@@ -270,8 +270,8 @@ fn too_long() -> Failure {
 }
 
 fn expected_length(text: &str) -> Result<u64, Failure> {
-    let wrong = |_| Failure::bad_request("invalid x-expected-entity-length header: expected a number");
-    text.parse().map_err(wrong)
+    text.parse()
+        .map_err(|_| Failure::bad_request("invalid x-expected-entity-length header: expected a number"))
 }
 
 /// A file that is arriving.

@@ -108,8 +108,7 @@ impl Drive {
 
     /// Does the same, but returns `None` instead of waiting.
     fn try_body(&self, id: &ChunkId) -> Option<Bytes> {
-        let stored = || self.chunks().try_get(id).inspect(|_| self.caches.count_miss());
-        self.arrived(id).or_else(stored)
+        self.arrived(id).or_else(|| self.chunks().try_get(id).inspect(|_| self.caches.count_miss()))
     }
 
     /// Logs the path of a damaged file, because the error names only a chunk.

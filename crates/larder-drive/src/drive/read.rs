@@ -82,8 +82,7 @@ impl FileReader {
 
     /// Does the same as [`FileReader::extent`], but returns `None` instead of waiting.
     fn try_extent(&self, offset: u64) -> Option<LocatedExtent> {
-        let page = |id: &ChunkId| Ok(self.drive.try_chunk(id));
-        match self.trail.try_lock()?.locate(offset, page) {
+        match self.trail.try_lock()?.locate(offset, |id: &ChunkId| Ok(self.drive.try_chunk(id))) {
             Ok(Some(ManifestEntry::Extent(located))) => Some(located),
             _ => None,
         }

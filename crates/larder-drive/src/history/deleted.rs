@@ -117,8 +117,9 @@ impl Drive {
     /// `NotFound` if it was restored meanwhile or has left the history; `Unsupported` for a file that still
     /// has another name; `Locked` while a program that began before the deletion may still read it.
     pub fn purge_deleted(&self, actor: &Actor, gone: &Deleted) -> Result<()> {
-        let missing = || Error::not_found(format!("{} is no longer deleted", gone.name));
-        let node = self.still_deleted(gone)?.ok_or_else(missing)?;
+        let node = self
+            .still_deleted(gone)?
+            .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", gone.name)))?;
         if gone.had_others {
             let what = format!("{} was one of several names of a file that still exists", gone.name);
             return Err(Error::unsupported(what));

@@ -196,8 +196,7 @@ impl Drive {
             let old = old?;
             // Empty content is recorded only when the file leaves a name with it.
             let is_empty = old.node.size_bytes() == 0;
-            let has_left = |until: Timestamp| old.until > until || (is_empty && old.until == until);
-            if at_path.until.is_some_and(has_left) {
+            if at_path.until.is_some_and(|until| old.until > until || (is_empty && old.until == until)) {
                 // The state in which it left the path.
                 last = (!old.is_expired()).then_some(old.node);
                 break;

@@ -85,9 +85,7 @@ impl States {
 /// Returns the state that was current at a time. If two seem to overlap, returns the one that ended first:
 /// the other one came after it.
 pub(super) fn current_at(states: &[VersionEntry], time: Timestamp) -> Option<&VersionEntry> {
-    let is_current =
-        |state: &&VersionEntry| state.since <= time && state.until.is_none_or(|until| until > time);
-    states.iter().find(is_current)
+    states.iter().find(|state| state.since <= time && state.until.is_none_or(|until| until > time))
 }
 
 /// Returns true if two states are one for a user: a node may have left the path for a while and come back

@@ -241,8 +241,8 @@ impl Drive {
         };
         let changes = self.subscribers.add(Box::new(mark), None, Some(Box::new(expect_attrs)));
         let saving = Arc::downgrade(&table);
-        let retry = move || saving.upgrade().inspect(|table| table.retry_unsaved()).is_some();
-        self.unsaved().add_retry(Box::new(retry));
+        self.unsaved()
+            .add_retry(Box::new(move || saving.upgrade().inspect(|table| table.retry_unsaved()).is_some()));
         let holding = Arc::downgrade(&table);
         let forget_manifests = move || holding.upgrade().iter().for_each(|table| table.forget_manifests());
         let place = unnamed_file::place(&self.settings);

@@ -95,8 +95,9 @@ impl WorkingFile {
             if !self.make_room(&mut data, bytes_of(manifest.listed_with(range)), range, &mut is_forgotten)? {
                 continue;
             }
-            let read = |of| self.shared.drive.pages(of, &manifest, range, context);
-            let pages = unlocked(&mut data, || self.held(read));
+            let pages = unlocked(&mut data, || {
+                self.held(|of| self.shared.drive.pages(of, &manifest, range, context))
+            });
             // The lock was released: there may be another version now, or more of its pages.
             drop(manifest);
             let unfolded = pages.and_then(|pages| match &mut data.manifest {

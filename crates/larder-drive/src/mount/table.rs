@@ -173,8 +173,8 @@ impl OpenFileTable {
     }
 
     fn detach_replaced(&self, files: &mut Files, id: NodeId) {
-        let is_left = |slot: &Slot| slot.file.keeps(slot.writers) && slot.file.is_replaced();
-        if files.current.get(&id).is_some_and(is_left) {
+        if files.current.get(&id).is_some_and(|slot| slot.file.keeps(slot.writers) && slot.file.is_replaced())
+        {
             self.detach(files, id);
         }
     }

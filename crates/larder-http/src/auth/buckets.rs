@@ -52,8 +52,8 @@ impl<K: BucketKey> Buckets<K> {
     /// # Errors
     /// The time until all of them have one; nothing was taken.
     pub(crate) fn take(&mut self, keys: &[K], now: Tick) -> Result<(), Duration> {
-        let missing = |key: &K| (1.0 - self.left(key, now)) / key.allowance().per_s;
-        let longest = keys.iter().map(missing).fold(0.0, f64::max);
+        let longest =
+            keys.iter().map(|key| (1.0 - self.left(key, now)) / key.allowance().per_s).fold(0.0, f64::max);
         if longest > 0.0 {
             return Err(Duration::from_secs_f64(longest));
         }

@@ -126,8 +126,8 @@ impl RateLimits {
     }
 
     fn written(&self) -> LimitTexts {
-        let text = |limit: &Option<Timetable>| Some(limit.as_ref()?.to_string());
-        let [down, up, total] = [&self.down, &self.up, &self.total].map(text);
+        let [down, up, total] =
+            [&self.down, &self.up, &self.total].map(|limit| Some(limit.as_ref()?.to_string()));
         LimitTexts { down, up, total, window: None, is_own: self.is_own }
     }
 }

@@ -89,8 +89,9 @@ fn place(side: Side) -> &'static str {
 /// Returns true if nothing is left on `side` of the last common state, and nothing is new.
 fn is_empty(rows: &Rows, side: Side, known: &ItemCounts) -> bool {
     let has_item = |row: &Row| matches!(row.now(side), SideState::Is(_) | SideState::Unknown);
-    let is_gone = |row: &&Row| row.base.is_some() && *row.now(side) == SideState::Gone;
-    !rows.values().any(has_item) && rows.values().filter(is_gone).count() as u64 == known.items
+    !rows.values().any(has_item)
+        && rows.values().filter(|row| row.base.is_some() && *row.now(side) == SideState::Gone).count() as u64
+            == known.items
 }
 
 fn is_deletion(action: &SyncAction, side: Side, rows: &Rows) -> bool {

@@ -290,9 +290,7 @@ fn parts(text: &str) -> Result<Parts, Fault> {
         at += name.len() + 1;
     }
     let is_one = |token: &Token| matches!(token, Token::One(_));
-    let is_plain =
-        |part: &PatternPart| matches!(part, PatternPart::Name(name) if name.tokens().iter().all(is_one));
-    if parts.iter().all(is_plain) {
+    if parts.iter().all(|part| matches!(part, PatternPart::Name(name) if name.tokens().iter().all(is_one))) {
         let names = parts.iter().map(|part| match part {
             PatternPart::Name(name) => plain_name(name.tokens()),
             PatternPart::Folders => unreachable!("all parts are names"),

@@ -11,8 +11,7 @@ use larder_core::{Error, Result};
 /// # Errors
 /// `Invalid`.
 pub(super) fn check_form(commit: &Commit) -> Result<()> {
-    let is_record = |op: &&Op| matches!(op, Op::Put(_) | Op::Remove { .. });
-    let records = commit.ops.iter().filter(is_record).count();
+    let records = commit.ops.iter().filter(|op| matches!(op, Op::Put(_) | Op::Remove { .. })).count();
     if records == 0 && !commit.expect.iter().any(|expect| matches!(expect, Expect::Stored { .. })) {
         return Ok(());
     }
@@ -24,8 +23,7 @@ pub(super) fn check_form(commit: &Commit) -> Result<()> {
     }
     for expect in &commit.expect {
         let Expect::Stored { table, key, version: None } = expect else { continue };
-        let puts = |op: &Op| matches!(op, Op::Put(new) if new.table == *table && new.key == *key);
-        if !commit.ops.iter().any(puts) {
+        if !commit.ops.iter().any(|op| matches!(op, Op::Put(new) if new.table == *table && new.key == *key)) {
             return Err(Error::invalid(format!(
                 "commit expects no record in {table:?}, and does not add it"
             )));

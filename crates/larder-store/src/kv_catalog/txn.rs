@@ -99,8 +99,8 @@ impl<'a> Txn<'a> {
         let own = self.edits.range(prefix.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
         let mut found: Vec<_> =
             own.filter(|(_, v)| v.is_some()).map(|(k, _)| k.clone()).take(limit).collect();
-        let read = |last: Option<&Vec<u8>>| self.kv.keys(prefix, last.map(Vec::as_slice), super::PAGE);
-        let mut stored = paged(read);
+        let mut stored =
+            paged(|last: Option<&Vec<u8>>| self.kv.keys(prefix, last.map(Vec::as_slice), super::PAGE));
         while found.len() < limit
             && let Some(key) = stored.next()
         {

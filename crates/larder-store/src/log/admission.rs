@@ -56,8 +56,8 @@ impl Engine {
     pub(crate) fn admit(&self, batch: &WriteBatch) -> Result<()> {
         self.wait_for_memtable()?;
         let removed = batch.edits.iter().filter(|(_, value)| value.is_none()).count();
-        let unlinks = |change: &CatalogChange| matches!(change, CatalogChange::Unnamed { .. });
-        let is_removal = !batch.changes.is_empty() && batch.changes.iter().all(unlinks);
+        let is_removal = !batch.changes.is_empty()
+            && batch.changes.iter().all(|change| matches!(change, CatalogChange::Unnamed { .. }));
         let frees = is_removal || removed * 2 >= batch.edits.len();
         let kept = if frees { 0 } else { self.reserve.kept_for_collections() };
         if self.fits_checkpoint(kept)? {

@@ -199,9 +199,8 @@ impl Engine {
         prefix: &[u8],
         mut visit: impl FnMut(Vec<u8>, Vec<u8>) -> Result<()>,
     ) -> Result<()> {
-        let read =
-            |last: Option<&KeyValue>| self.scan_slots(prefix, last.map(|(key, _)| key.as_slice()), PAGE);
-        paged(read).try_for_each(|pair| pair.and_then(|(key, slot)| visit(key, slot)))
+        paged(|last: Option<&KeyValue>| self.scan_slots(prefix, last.map(|(key, _)| key.as_slice()), PAGE))
+            .try_for_each(|pair| pair.and_then(|(key, slot)| visit(key, slot)))
     }
 
     /// Appends `batch` to the log, applies it to the memtable and returns the end position of the log.

@@ -333,8 +333,9 @@ impl ChunkStore for LogStore {
     }
 
     fn lengths(&self, ids: &[ChunkId]) -> Result<Vec<Option<u64>>> {
-        let length = |id| Ok(self.engine.location(id)?.map(|location| u64::from(location.raw_len)));
-        ids.iter().map(length).collect()
+        ids.iter()
+            .map(|id| Ok(self.engine.location(id)?.map(|location| u64::from(location.raw_len))))
+            .collect()
     }
 
     fn check_index(&self) -> Result<()> {

@@ -67,8 +67,8 @@ impl Mirror {
             OutboxStep::Undelete { node, .. } => why == ErrorKind::NotFound && !remote.is_alive(*node),
             OutboxStep::Create { node, .. } => {
                 let id = node.node.id;
-                let is_own = |s: &OutboxStep| matches!(s, OutboxStep::Content { node, .. } if *node == id);
-                let came_back = node.node.is_folder() || steps.iter().any(is_own);
+                let came_back = node.node.is_folder()
+                    || steps.iter().any(|s| matches!(s, OutboxStep::Content { node, .. } if *node == id));
                 why == ErrorKind::Invalid && came_back && !remote.is_alive(id)
             }
             _ => false,

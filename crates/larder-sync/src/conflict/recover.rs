@@ -38,9 +38,10 @@ impl Mirror {
         let mut recovered = Recovered::new(Name::new(how.recovered)?);
         // A new node whose id the server uses for another node gets a new id, regardless of its place.
         let is_id_taken = |node: &Node| remote.is_alive(node.id) && !remote.is_same(node);
-        let uses_taken_id =
-            |step: &OutboxStep| matches!(step, OutboxStep::Create { node, .. } if is_id_taken(&node.node));
-        let has_taken_ids = entry.steps.iter().any(uses_taken_id);
+        let has_taken_ids = entry
+            .steps
+            .iter()
+            .any(|step| matches!(step, OutboxStep::Create { node, .. } if is_id_taken(&node.node)));
         for step in &entry.steps {
             match step {
                 OutboxStep::Create { at, node }

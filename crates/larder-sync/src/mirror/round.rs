@@ -33,8 +33,7 @@ impl ComparisonProgress {
     /// Errors from the index; `Corrupt` for an invalid record.
     pub(super) fn unfinished(catalog: &dyn Catalog) -> Result<Option<Self>> {
         let record = catalog.record(RawTable::Pushing, pushing::COMPARISON)?;
-        let read = |json: &[u8]| serde_json::from_slice(json);
-        let round = record.as_deref().map(read).transpose();
+        let round = record.as_deref().map(|json| serde_json::from_slice(json)).transpose();
         round.map_err(|e| Error::corrupt("invalid record of a comparison").with_source(e))
     }
 

@@ -263,8 +263,8 @@ impl PublishState {
             let began = Instant::now();
             let mut finder = ChunkFinder::default();
             let mut find = |node, id: &ChunkId, into: &mut Vec<u8>| finder.find(self, node, id, into);
-            let serve = || self.parts.origin.serve(&mut find, &|| self.pause());
-            let served = tracing::debug_span!("serve").in_scope(serve);
+            let served = tracing::debug_span!("serve")
+                .in_scope(|| self.parts.origin.serve(&mut find, &|| self.pause()));
             if let Err(error) = served {
                 tracing::debug!(%error, "connection for published files lost");
             }

@@ -98,9 +98,9 @@ impl<'a> Scan<'a> {
                 break;
             }
         }
-        let is_renamed = |item: &FoundItem| self.gone.contains_key(&item.entry.stamp.id);
-        let (renamed, new): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.new_files).into_iter().partition(is_renamed);
+        let (renamed, new): (Vec<_>, Vec<_>) = std::mem::take(&mut self.new_files)
+            .into_iter()
+            .partition(|item| self.gone.contains_key(&item.entry.stamp.id));
         renamed.into_iter().try_for_each(|item| self.include(item, None, true))?;
         let gone = std::mem::take(&mut self.gone);
         gone.into_values().try_for_each(|(folder, item)| self.withdraw(folder, &item))?;

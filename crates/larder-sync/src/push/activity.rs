@@ -184,8 +184,7 @@ impl Activity {
         self.note_new_entries(outbox, now)?;
         // A caller that waits for an empty outbox also waits for what came after the cut.
         let has_all = |cut: &Cut| cut.left.is_empty() && cut.end.is_none_or(|end| end >= self.next);
-        let is_complete = |cut: &Cut| !self.is_rushed || has_all(cut);
-        if self.cut.as_ref().is_some_and(is_complete) {
+        if self.cut.as_ref().is_some_and(|cut| !self.is_rushed || has_all(cut)) {
             return Ok(());
         }
         let due = self.places.iter().filter(|(place, changes)| self.is_due(**place, changes));

@@ -39,8 +39,8 @@ impl Arrivals {
     /// Joins the two neighbours that cover the shortest time. Entries of the last one arrived before `end`.
     fn join_closest(&mut self, end: Instant) {
         let start = |index: usize| self.times.get(index).map_or(end, |(_, at)| *at);
-        let span = |index: &usize| start(index + 2).saturating_duration_since(start(*index));
-        if let Some(index) = (0..self.times.len() - 1).min_by_key(span)
+        if let Some(index) = (0..self.times.len() - 1)
+            .min_by_key(|index: &usize| start(index + 2).saturating_duration_since(start(*index)))
             && let Some((next, _)) = self.times.remove(index + 1)
         {
             self.times[index].0 = next;

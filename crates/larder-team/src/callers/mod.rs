@@ -318,8 +318,7 @@ impl Callers {
             Proof::Token(token) => self.token_with(&token.key)?.is_some(),
             Proof::Session(session) => self.live_session(&session.key)?.is_some(),
         };
-        let is_same = |now: Identity| now.server_role == caller.server_role;
-        Ok(is_there && self.identity(&caller.user)?.is_some_and(is_same))
+        Ok(is_there && self.identity(&caller.user)?.is_some_and(|now| now.server_role == caller.server_role))
     }
 
     /// Does the same as [`Callers::confirm`] during a long request. If a record cannot be read, the

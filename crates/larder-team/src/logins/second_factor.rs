@@ -118,8 +118,8 @@ impl LogIns {
             let hint = "send the one that the app shows now, and check the clocks of both devices";
             return Err(Error::invalid("code: it is wrong or too old").advise(hint));
         }
-        let new_code = |_| random_groups(self.random, RECOVERY_GROUPS, 4);
-        let codes: Vec<String> = (0..RECOVERY_CODES).map(new_code).collect();
+        let codes: Vec<String> =
+            (0..RECOVERY_CODES).map(|_| random_groups(self.random, RECOVERY_GROUPS, 4)).collect();
         let recovery = codes.iter().map(|code| hash(&plain(code))).collect();
         let factor = SecondFactor { recovery, is_on: true, secret: factor.secret.clone() };
         let account = Account { second_factor: Some(factor), ..account };

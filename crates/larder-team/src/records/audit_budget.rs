@@ -51,8 +51,8 @@ impl AuditBudget {
         }
         let end = Timestamp(number.saturating_add(1).saturating_mul(HOUR_NS));
         let kind = (entry.actor.clone(), entry.event.clone(), entry.project);
-        let new = || SharedRecord { key: entry.key_at(end), events: 0 };
-        let shared = hour.shared.entry(kind).or_insert_with(new);
+        let shared =
+            hour.shared.entry(kind).or_insert_with(|| SharedRecord { key: entry.key_at(end), events: 0 });
         shared.events += 1;
         entry.shared(shared.key.clone(), shared.events - 1)
     }

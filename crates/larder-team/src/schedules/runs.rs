@@ -267,9 +267,10 @@ fn runner(by: Option<&Caller>) -> Result<Option<&str>> {
 /// Returns the audit event for the end of a run, or for a sync of a watched folder.
 fn event(by: Option<&Caller>, id: &str, outcome: &RunOutcome) -> AuditEvent {
     let event = if outcome.error.is_none() { "schedule-run" } else { "schedule-failed" };
-    let of_server =
-        || AuditEvent { actor: SERVER.to_owned(), event, object: id.to_owned(), ..AuditEvent::default() };
-    let about = by.map_or_else(of_server, |by| by.event(event, id));
+    let about = by.map_or_else(
+        || AuditEvent { actor: SERVER.to_owned(), event, object: id.to_owned(), ..AuditEvent::default() },
+        |by| by.event(event, id),
+    );
     AuditEvent { outcome: Some(outcome.clone()), ..about }
 }
 

@@ -287,8 +287,8 @@ impl Uploads {
         let drive = self.writable_drive(by, project)?;
         let records = self.records.of_project(drive.catalog_of_records());
         let receipt: Option<Versioned<Receipt>> = records.find(&Receipt::key_of(&key))?;
-        let absent = || Versioned { version: RecordVersion(0), record: Receipt::new(&key) };
-        let receipt = receipt.unwrap_or_else(absent);
+        let receipt =
+            receipt.unwrap_or_else(|| Versioned { version: RecordVersion(0), record: Receipt::new(&key) });
         // Read again: the receipt has to be read before the upload.
         let upload = self.own_upload(by, id)?.record;
         Ok(UploadSession { upload, receipt, drive, records })

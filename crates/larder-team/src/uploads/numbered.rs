@@ -186,8 +186,9 @@ impl Uploads {
     /// Stores a finished upload in the project of the file, which may be another one than that of the pieces.
     /// It ends after a day, as others do.
     fn report_numbered(&self, by: &Caller, upload: &Upload, names: &[String]) -> Result<()> {
-        let missing = || Error::invalid("expected the names of a project and of a file");
-        let (project, path) = names.split_first().ok_or_else(missing)?;
+        let (project, path) = names
+            .split_first()
+            .ok_or_else(|| Error::invalid("expected the names of a project and of a file"))?;
         let entered = self.access.enter(by, project, ProjectAction::Write)?;
         let path = path.join("/");
         let (folder, name) = place(&entered.drive, &path)?;

@@ -107,8 +107,8 @@ impl CopyArgs {
 
 /// Finds out which side is on this machine. `exists` returns whether a file is there.
 fn direction(from: &[String], to: &str, exists: &dyn Fn(&Path) -> bool) -> Direction {
-    let is_here = |path: &String| is_on_this_machine(path) || exists(Path::new(path));
-    if !is_on_this_machine(to) && from.iter().all(is_here) {
+    if !is_on_this_machine(to) && from.iter().all(|path| is_on_this_machine(path) || exists(Path::new(path)))
+    {
         Direction::ToProject
     } else {
         Direction::ToThisMachine

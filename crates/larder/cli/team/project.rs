@@ -167,8 +167,9 @@ fn days_or_none(text: &str) -> Result<Option<u32>> {
     if text == HOME {
         return Ok(None);
     }
-    let wrong = |_| Error::invalid(format!("invalid number of days {text:?}: expected 90, or {HOME}"));
-    text.parse().map(Some).map_err(wrong)
+    text.parse()
+        .map(Some)
+        .map_err(|_| Error::invalid(format!("invalid number of days {text:?}: expected 90, or {HOME}")))
 }
 
 fn remove(context: &CliContext, server: &TeamServer, project: &str) -> Result<()> {

@@ -79,8 +79,8 @@ pub fn download(
     report: &(dyn Fn(&TaskProgress) + Sync),
 ) -> Result<DownloadedFile> {
     let path = DrivePath::parse(from.path)?;
-    let nameless = || Error::invalid("expected the path of a file in the project");
-    let name = path.names().last().ok_or_else(nameless)?;
+    let name =
+        path.names().last().ok_or_else(|| Error::invalid("expected the path of a file in the project"))?;
     let connection = connect()?;
     let origin = HttpOrigin::new(connect()?, from.project);
     let mut patience = Patience::new(options.waits);

@@ -20,8 +20,9 @@ pub(crate) fn find(call: &ApiCall) -> Outcome {
         Ok(RecordPage { items: found.entries, next: found.next.map(|place| RecordCursor(encoded(&place))) })
     };
     let describer = FileDescriber::new(&call.team, &entered, call.by()?);
-    let shown = |found: FoundEntry| describer.entry(&found.path, &found.node);
-    Section::from_call(call, &text)?.in_one_read().fill(read, shown)
+    Section::from_call(call, &text)?
+        .in_one_read()
+        .fill(read, |found: FoundEntry| describer.entry(&found.path, &found.node))
 }
 
 /// Encodes where a page ends: the folder, big endian, and the name.

@@ -12,8 +12,8 @@ use larder_store::Durability;
 /// The first reason to refuse one of them; `Invalid` if a path is in another one; `Conflict` if others change
 /// the same files meanwhile.
 pub(super) fn make(drive: &Drive, actor: &Actor, changes: &[Change<'_>]) -> Result<Vec<MadeChange>> {
-    let plan = |change: &Change<'_>| stop::step().and_then(|()| change.plan());
-    let planned = changes.iter().map(plan).collect::<Result<Vec<_>>>()?;
+    let planned =
+        changes.iter().map(|change| stop::step().and_then(|()| change.plan())).collect::<Result<Vec<_>>>()?;
     check_apart(&planned)?;
     let expect = planned.iter().flat_map(|one| one.expect.clone()).collect();
     let ops = planned.iter().flat_map(|one| one.ops.clone()).collect();

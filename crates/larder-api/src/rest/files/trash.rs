@@ -147,8 +147,7 @@ pub(super) fn sealed_id(team: &Team, entered: &ProjectHandle, gone: &Deleted) ->
 /// Returns the deletion that an id identifies.
 pub(super) fn find_deleted(call: &ApiCall, entered: &ProjectHandle, id: &str) -> Result<Deleted, Failure> {
     let opened = call.team.sealer()?.open(&context(entered), id);
-    let unknown = || Error::not_found("no deleted file has this id");
-    Ok(decoded(&opened.ok_or_else(unknown)?)?)
+    Ok(decoded(&opened.ok_or_else(|| Error::not_found("no deleted file has this id"))?)?)
 }
 
 fn context(entered: &ProjectHandle) -> String {

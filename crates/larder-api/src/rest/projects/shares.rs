@@ -149,8 +149,7 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
 /// Changes a share link.
 pub(crate) fn update(call: &ApiCall) -> Outcome {
     let ShareUpdate { kind, expires, password, downloads, files } = call.json()?;
-    let parsed = |end: Option<String>| end.map(|end| time::parse("expires", &end)).transpose();
-    let expires = expires.map(parsed).transpose()?;
+    let expires = expires.map(|end| end.map(|end| time::parse("expires", &end)).transpose()).transpose()?;
     let change = ShareChange { kind, expires, password, downloads, files };
     let by = call.by()?;
     let [project, id] = ["project", "id"].map(|name| call.param(name));

@@ -141,16 +141,15 @@ impl TransferChange {
             TransferAction::Resume => TransferInput::Resume,
             TransferAction::Cancel => TransferInput::Cancel,
             TransferAction::Fail => {
-                let missing = || Failure::invalid("error_message", "missing");
-                TransferInput::GivenUp(reason.ok_or_else(missing)?)
+                TransferInput::GivenUp(reason.ok_or_else(|| Failure::invalid("error_message", "missing"))?)
             }
             TransferAction::Progress => {
                 let hash = file_hash.as_deref().map(checked_hash).transpose()?;
                 if let Some(why) = reason {
                     return Ok(TransferInput::Rejected(why));
                 }
-                let missing = || Failure::invalid("bytes_transferred", "missing");
-                let done_bytes = bytes_transferred.ok_or_else(missing)?;
+                let done_bytes =
+                    bytes_transferred.ok_or_else(|| Failure::invalid("bytes_transferred", "missing"))?;
                 match fault(TransferReport { done_bytes, hash: hash.as_deref() })? {
                     Some(why) => TransferInput::Rejected(why),
                     None => TransferInput::Arrived(done_bytes),

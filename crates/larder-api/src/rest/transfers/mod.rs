@@ -136,8 +136,8 @@ pub(crate) fn events(call: &ApiCall) -> Outcome {
 }
 
 fn state_named(word: &str) -> Result<TransferState, Failure> {
-    let wrong = |_| Failure::invalid("status", format_args!("expected one of {}", STATES.join(", ")));
-    serde_json::from_value(Value::from(word)).map_err(wrong)
+    serde_json::from_value(Value::from(word))
+        .map_err(|_| Failure::invalid("status", format_args!("expected one of {}", STATES.join(", "))))
 }
 
 fn shown(status: TransferStatus) -> TransferEntry {

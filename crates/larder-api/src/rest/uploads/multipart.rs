@@ -59,8 +59,8 @@ impl Multipart {
         let boundary = parameter(content_type, "boundary").filter(|boundary| {
             (1..=BOUNDARY_MAX_BYTES).contains(&boundary.len()) && !boundary.contains(['\r', '\n'])
         });
-        let wrong = || Error::invalid("Content-Type: expected a form with a boundary");
-        let boundary = boundary.ok_or_else(wrong)?;
+        let boundary =
+            boundary.ok_or_else(|| Error::invalid("Content-Type: expected a form with a boundary"))?;
         let delimiter = format!("\r\n--{boundary}");
         Ok(Self {
             delimiter: Finder::new(&delimiter).into_owned(),

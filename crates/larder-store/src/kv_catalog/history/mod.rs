@@ -51,8 +51,7 @@ impl KvCatalog {
                 left.deleted.pop_front();
             }
             let is_over = left.versions.is_empty() && left.deleted.is_empty();
-            let was_expired = |end: (Timestamp, Timestamp)| end.0 <= before && end.1 <= interim_before;
-            if !is_over && left.before.is_some_and(was_expired) {
+            if !is_over && left.before.is_some_and(|end| end.0 <= before && end.1 <= interim_before) {
                 return Ok(PurgeList { limit, ..left });
             }
             return Ok(PurgeList { limit, ..self.find_expired(before, interim_before, at)? });

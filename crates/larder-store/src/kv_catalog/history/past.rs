@@ -12,8 +12,9 @@ impl KvCatalog {
         prefix: &[u8],
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
-        let read = |last: Option<&KeyValue>| self.kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE);
-        for pair in paged(read) {
+        for pair in
+            paged(|last: Option<&KeyValue>| self.kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE))
+        {
             let (key, value) = pair?;
             if !visit(&key, &value)? {
                 break;

@@ -59,9 +59,10 @@ impl KvCatalog {
         let (Some(first), Some(last)) = (ids.iter().min(), ids.iter().max()) else { return Ok(Vec::new()) };
         let range = (last.0 - first.0) as usize + 1;
         if ids.len() == 1 || range > RANGE_PER_NODE_MAX * ids.len() {
-            let node =
-                |id: &NodeId| self.kv.get(&keys::node(*id))?.map(|node| keys::decode(&node)).transpose();
-            return ids.iter().map(node).collect();
+            return ids
+                .iter()
+                .map(|id| self.kv.get(&keys::node(*id))?.map(|node| keys::decode(&node)).transpose())
+                .collect();
         }
         let before = keys::node(NodeId(first.0 - 1));
         let mut found = vec![None; range];

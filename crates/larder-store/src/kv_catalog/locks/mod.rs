@@ -101,8 +101,7 @@ fn deleted_or_renamed(txn: &Txn<'_>) -> Result<Vec<NodeId>> {
     let mut found = Vec::new();
     for change in changes {
         let CatalogChange::Unnamed { node, .. } = change else { continue };
-        let has_name = |left: Node| left.nlink > 0 && !left.draft;
-        if named.contains(node) || !txn.node_if(*node)?.is_some_and(has_name) {
+        if named.contains(node) || !txn.node_if(*node)?.is_some_and(|left| left.nlink > 0 && !left.draft) {
             found.push(*node);
         }
     }

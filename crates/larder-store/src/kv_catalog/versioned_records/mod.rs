@@ -197,8 +197,9 @@ impl Txn<'_> {
     /// `Invalid` if the feed of another project would get changes of nodes.
     pub(super) fn project_of_feed(&self, own: ProjectNumber) -> Result<ProjectNumber> {
         let project = self.news.unwrap_or(own);
-        let is_record = |change: &CatalogChange| matches!(change, CatalogChange::Record { .. });
-        if project == own || self.committed.changes.iter().all(is_record) {
+        if project == own
+            || self.committed.changes.iter().all(|change| matches!(change, CatalogChange::Record { .. }))
+        {
             return Ok(project);
         }
         Err(Error::invalid(format!("a commit with news for project {project} changes nodes of another one")))

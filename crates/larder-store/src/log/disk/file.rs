@@ -131,8 +131,7 @@ impl DiskFile {
     /// `Unavailable` if the file or a folder above it was deleted or moved, and errors of fstat(2).
     pub(crate) fn check_in_place(&self) -> Result<()> {
         let own = fs::fstat(&self.file).map_err(|e| self.failed("stat", e.into()))?;
-        let is_own = |found: fs::Stat| (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino);
-        if fs::stat(&self.path).is_ok_and(is_own) {
+        if fs::stat(&self.path).is_ok_and(|found| (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)) {
             return Ok(());
         }
         Err(Error::unavailable(format!(

@@ -71,8 +71,9 @@ impl Engine {
         }
         let Progress { mut scrubbed, mut unread } = progress;
         let missing = self.segments.missing();
-        let whole = |number: &u32| LogPosition::new(*number, 0)..LogPosition::new(*number, u32::MAX);
-        unread.extend(missing.iter().map(whole));
+        unread.extend(
+            missing.iter().map(|number| LogPosition::new(*number, 0)..LogPosition::new(*number, u32::MAX)),
+        );
         if !unread.is_empty() {
             self.scrub_unread(&unread, &mut scrubbed, pace)?;
         }

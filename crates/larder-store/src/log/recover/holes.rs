@@ -162,12 +162,14 @@ impl Engine {
     fn each_difference(&self, fresh: &Index, mut visit: impl FnMut(Vec<u8>) -> Result<()>) -> Result<()> {
         let mut others = fresh.range(Bound::Unbounded, &[]).peekable();
         self.each_slot(&[], |key, slot| {
-            let before = |other: &Result<KeyValue>| other.as_ref().is_ok_and(|other| other.0 < key);
-            while let Some(other) = others.next_if(before) {
+            while let Some(other) =
+                others.next_if(|other: &Result<KeyValue>| other.as_ref().is_ok_and(|other| other.0 < key))
+            {
                 visit(other?.0)?;
             }
-            let same = |other: &Result<KeyValue>| other.as_ref().map_or(true, |other| other.0 == key);
-            let other = others.next_if(same).transpose()?;
+            let other = others
+                .next_if(|other: &Result<KeyValue>| other.as_ref().map_or(true, |other| other.0 == key))
+                .transpose()?;
             if other.is_none_or(|(_, other)| other != slot) { visit(key) } else { Ok(()) }
         })?;
         others.try_for_each(|other| visit(other?.0))

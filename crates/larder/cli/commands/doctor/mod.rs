@@ -210,8 +210,7 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
     if let Some(what) = mount.refusal() {
         return Finding { about, well: false, what };
     }
-    let reported = || hidden_as_reported(settings, mount);
-    match larder_fuse::hidden_below(&mount.dir).or_else(reported) {
+    match larder_fuse::hidden_below(&mount.dir).or_else(|| hidden_as_reported(settings, mount)) {
         Some(0) => Finding { about, well: true, what: format!("{dir}; it hides no files") },
         Some(hidden) => {
             let entries = match hidden {

@@ -98,8 +98,7 @@ impl MountArgs {
             let what = format!("{} has a mount for each project", dir.display());
             return Err(Error::invalid(what).advise("remount them one by one"));
         }
-        let is_wanted = |place: &PathBuf| self.dir.is_none() || *place == dir;
-        if let Some(place) = all::place_of(&data).filter(is_wanted)
+        if let Some(place) = all::place_of(&data).filter(|place| self.dir.is_none() || *place == dir)
             && !sd_notify::is_listening()
         {
             return Ok(present(context, &place));
@@ -195,8 +194,9 @@ fn among_all(source: &Path, dir: &Path) -> Result<Option<PathBuf>> {
         return Ok(None);
     }
     let address = RemoteAddress::parse(source)?;
-    let is_same = |mount: &&MountEntry| address.as_ref().is_some_and(|address| shows(mount, address));
-    if let Some(mount) = projects.iter().find(is_same) {
+    if let Some(mount) =
+        projects.iter().find(|mount| address.as_ref().is_some_and(|address| shows(mount, address)))
+    {
         return Ok(Some(mount.dir.clone()));
     }
     let what = format!("{} has a folder for each project of a server", dir.display());

@@ -105,8 +105,8 @@ impl SyncArgs {
     /// `Invalid` for wrong arguments; `Denied` if this machine is not logged in; errors from
     /// [`FolderSync::run`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let failed = |e| Error::io(self.dir.display().to_string(), e);
-        let local = std::fs::canonicalize(&self.dir).map_err(failed)?;
+        let local =
+            std::fs::canonicalize(&self.dir).map_err(|e| Error::io(self.dir.display().to_string(), e))?;
         target::check_outside(&local)?;
         let remote = self.remote.as_str();
         let (project, folder) = remote.split_once('/').unwrap_or((remote, ""));

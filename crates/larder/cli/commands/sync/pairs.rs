@@ -96,8 +96,8 @@ impl SyncPair {
 
     /// Returns the conflicts at and below `path`.
     pub fn conflicts(&self, path: &Path) -> Vec<ConflictAnswer> {
-        let is_below = |conflict: &FolderConflict| conflict.places(&self.local)[0].starts_with(path);
-        let all = self.list().into_iter().filter(is_below);
+        let all =
+            self.list().into_iter().filter(|conflict| conflict.places(&self.local)[0].starts_with(path));
         all.map(|conflict| self.answer(&conflict, None)).collect()
     }
 
