@@ -9,7 +9,7 @@ use super::txn::Txn;
 use super::{KvCatalog, keys};
 use crate::catalog::{Catalog, CatalogChange, Commit, Expect, RawTable, folders_above};
 use crate::locks::{HeldLock, LockChanges, LockOp, PlacedLock};
-use larder_core::{Node, NodeId, Result};
+use larder_core::{NodeId, Result};
 use std::collections::HashSet;
 
 impl KvCatalog {

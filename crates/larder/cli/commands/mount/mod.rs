@@ -21,7 +21,7 @@ use crate::control::client;
 use crate::control::protocol::ControlRequest;
 use crate::daemon::run::MountPlan;
 use crate::daemon::{self, background, sd_notify};
-use crate::drive::mount_table::{self, MountEntry};
+use crate::drive::mount_table;
 use crate::drive::mounts::{AGAIN, REMOUNT, make_mount_point};
 use crate::remote::address::{RemoteAddress, devices_folder, whole_server};
 use clap::Args;
