@@ -31,7 +31,7 @@ const FN_NAME_MAX: usize = 60;
 const FOLDER_FILES_MAX: usize = 20;
 
 /// Ranks of the crates. A crate may use only crates of lower ranks.
-const RANKS: [(&str, u8); 16] = [
+const RANKS: [(&str, u8); 19] = [
     ("larder-core", 0),
     ("larder-gate", 1),
     ("larder-policy", 1),
@@ -39,16 +39,19 @@ const RANKS: [(&str, u8); 16] = [
     ("larder-store", 1),
     ("larder-thumbnails", 1),
     ("larder-drive", 2),
-    ("larder-remote", 2),
+    ("larder-messages", 2),
     ("larder-sync", 3),
     ("larder-team", 3),
     ("larder-fuse", 4),
     ("larder-dav", 4),
     ("larder-api", 4),
+    ("larder-remote", 4),
     ("larder-web", 4),
-    ("larder-http", 5),
+    ("larder-device-api", 5),
+    ("larder-rest", 5),
+    ("larder-http", 6),
     // Above all others, so that they can depend on it for their tests only.
-    ("larder-testkit", 6),
+    ("larder-testkit", 7),
 ];
 
 /// The list of banned phrases, which cannot follow its own rule.

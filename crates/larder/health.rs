@@ -6,12 +6,12 @@
 
 use crate::actor;
 use crate::drive::open_drive::OpenDrive;
-use larder_api::{ActivitySample, HealthReport, HealthWarning, ScrubSummary};
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::Drive;
 use larder_drive::maintenance::ScrubReport;
 use larder_http::counts::HttpCounts;
 use larder_http::tls::Tls;
+use larder_rest::{ActivitySample, HealthReport, HealthWarning, ScrubSummary};
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::LAST_SCRUB;
 use larder_store::{Durability, Op};

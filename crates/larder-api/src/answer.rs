@@ -17,9 +17,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// Content types of request bodies.
-pub(crate) const JSON: &str = "application/json";
-pub(crate) const BYTES: &str = "application/octet-stream";
+/// The content type of JSON.
+pub const JSON: &str = "application/json";
+/// The content type of plain bytes.
+pub const BYTES: &str = "application/octet-stream";
 
 /// JSON up to this length is not compressed: it fits into one packet anyway.
 const PLAIN_MAX_BYTES: usize = 1400;
@@ -27,7 +28,7 @@ const PLAIN_MAX_BYTES: usize = 1400;
 const ZSTD_LEVEL: i32 = 1;
 
 /// Returns true if the client accepts Zstandard, as devices do. Source: RFC 9110 § 12.5.3.
-pub(crate) fn takes_zstd(headers: &HeaderMap) -> bool {
+pub fn takes_zstd(headers: &HeaderMap) -> bool {
     let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|coding| coding.trim().eq_ignore_ascii_case("zstd"))
 }
@@ -37,7 +38,7 @@ pub(crate) fn takes_zstd(headers: &HeaderMap) -> bool {
 ///
 /// # Errors
 /// `Unavailable` if the compression fails.
-pub(crate) fn long_json(value: &impl Serialize, takes_zstd: bool) -> Result<Response<Body>, Error> {
+pub fn long_json(value: &impl Serialize, takes_zstd: bool) -> Result<Response<Body>, Error> {
     let text = serde_json::to_vec(value).expect("plain values become JSON");
     if !takes_zstd || text.len() <= PLAIN_MAX_BYTES {
         return Ok(json_text(StatusCode::OK, text));
@@ -49,7 +50,8 @@ pub(crate) fn long_json(value: &impl Serialize, takes_zstd: bool) -> Result<Resp
     Ok(response)
 }
 
-pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body> {
+/// Returns a response with `value` as JSON.
+pub fn json(status: StatusCode, value: &impl Serialize) -> Response<Body> {
     json_text(status, serde_json::to_vec(value).expect("plain values become JSON"))
 }
 
@@ -62,21 +64,21 @@ fn json_text(status: StatusCode, text: Vec<u8>) -> Response<Body> {
 }
 
 /// Returns a response with `bytes` of type `media`.
-pub(crate) fn bytes(media: &'static str, bytes: Bytes) -> Response<Body> {
+pub fn bytes(media: &'static str, bytes: Bytes) -> Response<Body> {
     let mut response = Response::new(Full::new(bytes).map_err(|never| match never {}).boxed_unsync());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
     response
 }
 
 /// Returns a response without a body.
-pub(crate) fn empty(status: StatusCode) -> Response<Body> {
+pub fn empty(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Empty::new().map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = status;
     response
 }
 
 /// Charges the body of `response` to `room` until it is sent, if the request has reserved memory.
-pub(crate) fn charged(response: Response<Body>, room: Option<Reservation>) -> Response<Body> {
+pub fn charged(response: Response<Body>, room: Option<Reservation>) -> Response<Body> {
     let Some(mut room) = room else { return response };
     let length =
         http_body::Body::size_hint(response.body()).upper().and_then(|bytes| usize::try_from(bytes).ok());
@@ -113,13 +115,13 @@ impl http_body::Body for ChargedBody {
 }
 
 /// Returns the greatest length that a request body can have, in bytes.
-pub(crate) fn length_max(body: &Incoming) -> usize {
+pub fn length_max(body: &Incoming) -> usize {
     let length = http_body::Body::size_hint(body).upper();
     length.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
 }
 
 /// Reads a request body of one type, up to a size limit.
-pub(crate) struct BodyReader {
+pub struct BodyReader {
     body: Incoming,
     left: usize,
     limit: usize,
@@ -132,7 +134,7 @@ impl BodyReader {
     ///
     /// # Errors
     /// 415 for a missing or different type.
-    pub(crate) fn new(
+    pub fn new(
         headers: &HeaderMap,
         body: Incoming,
         media: &'static str,
@@ -152,7 +154,7 @@ impl BodyReader {
     ///
     /// # Errors
     /// 413 above the limit; 400 if the connection breaks.
-    pub(crate) async fn piece(&mut self) -> Result<Option<Bytes>, Failure> {
+    pub async fn piece(&mut self) -> Result<Option<Bytes>, Failure> {
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| Failure::invalid("body", error))?;
             let Ok(data) = frame.into_data() else { continue };
@@ -170,7 +172,7 @@ impl BodyReader {
 ///
 /// # Errors
 /// 415 for a missing or different type; 413 above the limit; 400 if the connection breaks.
-pub(crate) async fn whole(
+pub async fn whole(
     headers: &HeaderMap,
     body: Incoming,
     media: &'static str,
@@ -190,7 +192,7 @@ pub(crate) async fn whole(
 ///
 /// # Errors
 /// Same as [`whole`]; 400 if it is not a `T`.
-pub(crate) async fn value<T: DeserializeOwned>(
+pub async fn value<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Incoming,
     limit: usize,

@@ -40,9 +40,12 @@ pub struct UnknownClient(pub Arc<RequestClient>);
 
 /// The credentials that a call accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AcceptedCredentials {
+pub enum AcceptedCredentials {
+    /// The name and the password of a user.
     Password,
+    /// A token.
     Token,
+    /// One of the two.
     Either,
 }
 

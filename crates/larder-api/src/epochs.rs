@@ -20,7 +20,7 @@
 //! The store's cursor is a position in the log, which all projects share. Clients must receive it only in
 //! sealed form. Otherwise, the members of a project could see how much is written in all others.
 
-use crate::Service;
+use crate::ProjectAccess;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::{Actor, Door, Drive};
 use larder_protocol::cursor_text;
@@ -46,7 +46,7 @@ struct Epoch {
 }
 
 /// The epochs of a drive. The last one is current.
-pub(crate) struct Epochs(Vec<Epoch>);
+pub struct Epochs(Vec<Epoch>);
 
 impl Epochs {
     /// Begins the epoch of this start of the server, when the feed ended at `start`. Continues it if it has
@@ -105,7 +105,7 @@ impl Epochs {
     }
 
     /// Returns a cursor of the store with the number of the current epoch. The caller has to seal it.
-    pub(crate) fn with_epoch(&self, cursor: &Cursor) -> Cursor {
+    pub fn with_epoch(&self, cursor: &Cursor) -> Cursor {
         Cursor([&self.number()[..], &cursor.0].concat())
     }
 
@@ -139,7 +139,7 @@ impl Epochs {
     ///
     /// # Errors
     /// `Conflict` if a restore removed its changes; `Invalid` if it is malformed.
-    pub(crate) fn read(&self, given: &Cursor) -> Result<Cursor> {
+    pub fn read(&self, given: &Cursor) -> Result<Cursor> {
         if given.0.is_empty() {
             return Ok(Cursor::default());
         }
@@ -154,14 +154,14 @@ impl Epochs {
     }
 }
 
-impl Service {
+impl ProjectAccess {
     /// Returns the text of the cursor that devices receive for a position in the project's feed. Blocks like
-    /// [`Service::position_of`], unless that was called before.
+    /// [`ProjectAccess::position_of`], unless that was called before.
     ///
     /// # Errors
     /// Those of [`larder_team::Team::sealer`].
-    pub(crate) fn cursor_at(&self, position: &Cursor) -> Result<String> {
-        Ok(cursor_text(&self.epochs.seal(self.team.sealer()?, position)))
+    pub fn cursor_at(&self, position: &Cursor) -> Result<String> {
+        Ok(cursor_text(&self.epochs().seal(self.team().sealer()?, position)))
     }
 
     /// Returns the position in the project's feed for a cursor from a device. Must run on a thread that may
@@ -170,8 +170,8 @@ impl Service {
     /// # Errors
     /// `Conflict` if a restore removed the changes before it; `Invalid` if it is malformed; those of
     /// [`larder_team::Team::sealer`].
-    pub(crate) fn position_of(&self, given: &Cursor) -> Result<Cursor> {
-        self.epochs.open(self.team.sealer()?, given)
+    pub fn position_of(&self, given: &Cursor) -> Result<Cursor> {
+        self.epochs().open(self.team().sealer()?, given)
     }
 }
 

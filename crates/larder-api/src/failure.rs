@@ -10,13 +10,13 @@ use larder_core::{Error, ErrorKind};
 use larder_protocol::WireProblem;
 
 /// How long a client should wait before it retries, in seconds, unless the error says more.
-pub(crate) const RETRY_AFTER_S: u64 = 5;
+pub const RETRY_AFTER_S: u64 = 5;
 const BASIC: HeaderValue = HeaderValue::from_static("Basic realm=\"Larder\", charset=\"UTF-8\"");
 const BEARER: HeaderValue = HeaderValue::from_static("Bearer realm=\"Larder\"");
 
 /// An error response.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub struct Failure {
     status: StatusCode,
     kind: ErrorKind,
     what: String,
@@ -30,23 +30,24 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(status: StatusCode, kind: ErrorKind, what: impl Into<String>) -> Self {
+    /// Creates a failure. `what` is the message for people.
+    pub fn new(status: StatusCode, kind: ErrorKind, what: impl Into<String>) -> Self {
         let what = what.into();
         Self { status, kind, what, hint: None, headers: Vec::new(), is_elsewhere: false, cause: None }
     }
 
     /// Returns 400 for `field` of the request.
-    pub(crate) fn invalid(field: &str, why: impl std::fmt::Display) -> Self {
+    pub fn invalid(field: &str, why: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, ErrorKind::Invalid, format!("{field}: {why}"))
     }
 
     /// Returns 400 for a `field` without a cursor of the change feed.
-    pub(crate) fn invalid_cursor(field: &str) -> Self {
+    pub fn invalid_cursor(field: &str) -> Self {
         Self::invalid(field, "expected the `cursor` of an answer")
     }
 
     /// Returns the response to an unauthenticated caller.
-    pub(crate) fn refused(refusal: AuthError, takes: AcceptedCredentials) -> Self {
+    pub fn refused(refusal: AuthError, takes: AcceptedCredentials) -> Self {
         let later = |status, kind, what, wait_s: u64| {
             Self::new(status, kind, what).header(header::RETRY_AFTER, wait_s.into())
         };
@@ -88,23 +89,25 @@ impl Failure {
         }
     }
 
-    pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+    /// Adds a header to the response.
+    pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
         self
     }
 
-    pub(crate) fn hint(mut self, hint: &str) -> Self {
+    /// Says what the client can do about it.
+    pub fn hint(mut self, hint: &str) -> Self {
         self.hint = Some(hint.to_owned());
         self
     }
 
     /// Returns the same failure with another status.
-    pub(crate) fn status(self, status: StatusCode) -> Self {
+    pub fn status(self, status: StatusCode) -> Self {
         Self { status, ..self }
     }
 
     /// Logs the failure of the request `head`, unless it is the client's fault.
-    pub(crate) fn log(&self, head: &request::Parts) {
+    pub fn log(&self, head: &request::Parts) {
         let Some(error) = &self.cause else { return };
         let path = without_secrets(head.uri.path());
         if self.is_elsewhere {
@@ -115,8 +118,14 @@ impl Failure {
         }
     }
 
+    /// Logs the failure as [`Failure::log`] does, and returns the response.
+    pub fn into_logged(self, head: &request::Parts) -> Response<Body> {
+        self.log(head);
+        self.into_response()
+    }
+
     /// Returns the JSON body of the response.
-    pub(crate) fn into_problem(self) -> WireProblem {
+    pub fn into_problem(self) -> WireProblem {
         WireProblem {
             hint: self.hint,
             kind: self.kind.as_str().to_owned(),
@@ -128,7 +137,8 @@ impl Failure {
         }
     }
 
-    pub(crate) fn into_response(mut self) -> Response<Body> {
+    /// Returns the response.
+    pub fn into_response(mut self) -> Response<Body> {
         let status = self.status;
         let more = std::mem::take(&mut self.headers);
         let problem = self.into_problem();

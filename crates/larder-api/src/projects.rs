@@ -1,12 +1,10 @@
-//! Enters projects, and keeps the state of each that the device protocol needs between requests.
+//! Enters projects, and keeps the state of each that the APIs need between requests.
 //! `larder-team` decides who may enter. All of that state may be dropped at any time, so it must contain
 //! nothing that cannot be created again.
 
 use crate::Api;
 use crate::epochs::Epochs;
-use crate::holdings::Holdings;
 use crate::news::{News, Streams};
-use crate::ranges::RangeQuotas;
 use larder_core::{Cursor, ErrorKind, ProjectNumber, Result};
 use larder_drive::Drive;
 use larder_gate::Reservation;
@@ -57,7 +55,7 @@ impl Api {
         caller: &Caller,
         call: impl FnOnce(&Team, &Caller) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let lane = self.0.lane(caller, self.0.projects.home(), None);
+        let lane = self.lane(caller);
         let team = self.0.team.clone();
         let caller = caller.clone();
         lane.change(move || call(&team, &caller)).await
@@ -98,21 +96,16 @@ impl Api {
 
 /// The state of a project that all requests share.
 pub(crate) struct ProjectState {
-    pub(crate) number: ProjectNumber,
     pub(crate) drive: Arc<Drive>,
-    pub(crate) holdings: Arc<Holdings>,
     pub(crate) news: News,
     pub(crate) epochs: Epochs,
-    pub(crate) range_quotas: RangeQuotas,
 }
 
 impl ProjectState {
-    fn begin(number: ProjectNumber, drive: &Arc<Drive>, shared: &SharedState) -> Result<Arc<Self>> {
-        let news = News::new(drive, &shared.home, shared.streams.clone());
+    fn begin(drive: &Arc<Drive>, shared: &SharedState) -> Result<Arc<Self>> {
+        let news = News::new(drive, &shared.home);
         let epochs = Epochs::begin(drive, &shared.start, &shared.known_starts, shared.random)?;
-        let drive = drive.clone();
-        let holdings = shared.holdings.clone();
-        Ok(Arc::new(Self { number, drive, holdings, news, epochs, range_quotas: RangeQuotas::default() }))
+        Ok(Arc::new(Self { drive: drive.clone(), news, epochs }))
     }
 }
 
@@ -125,8 +118,6 @@ struct SharedState {
     /// The same for each start that `home` has recorded, oldest first.
     known_starts: Vec<Cursor>,
     streams: Streams,
-    /// The same content has the same chunks in each project.
-    holdings: Arc<Holdings>,
     /// Fills a slice with unpredictable bytes.
     random: fn(&mut [u8]),
 }
@@ -149,27 +140,14 @@ impl ProjectStates {
     pub(crate) fn new(home: &Arc<Drive>, random: fn(&mut [u8])) -> Result<Self> {
         let streams = Streams::default();
         let start = home.catalog().now()?;
-        let mut shared = SharedState {
-            home: home.clone(),
-            start,
-            known_starts: Vec::new(),
-            streams,
-            holdings: Arc::default(),
-            random,
-        };
-        let home = ProjectState::begin(ProjectNumber::HOME, home, &shared)?;
+        let mut shared = SharedState { home: home.clone(), start, known_starts: Vec::new(), streams, random };
+        let home = ProjectState::begin(home, &shared)?;
         shared.known_starts = home.epochs.starts();
         Ok(Self { home, others: RwLock::default(), beginning: Default::default(), shared })
     }
 
-    /// Returns the state of the first project.
-    pub(crate) fn home(&self) -> &Arc<ProjectState> {
-        &self.home
-    }
-
-    /// Ends the news streams of all projects, current and future.
-    pub(crate) fn end_streams(&self) {
-        self.shared.streams.end();
+    pub(crate) fn streams(&self) -> &Streams {
+        &self.shared.streams
     }
 
     /// Returns the state of a project, if it has one. Never waits for the disk.
@@ -191,7 +169,7 @@ impl ProjectStates {
         if let Some(state) = self.find(entered) {
             return Ok(state);
         }
-        let state = ProjectState::begin(entered.number, &entered.drive, &self.shared)?;
+        let state = ProjectState::begin(&entered.drive, &self.shared)?;
         let mut others = self.others.write();
         if others.len() >= KEPT_MAX {
             others.clear();

@@ -1,5 +1,4 @@
-//! Parses the query parameters of a URL. The device protocol and the REST API share it. `route` and
-//! `rest::lookup` parse the paths.
+//! Parses the query parameters of a URL. The device protocol and the REST API share it.
 
 use crate::failure::Failure;
 use http::Uri;
@@ -25,14 +24,14 @@ pub fn sets_flag(uri: &Uri, field: &str) -> bool {
 }
 
 /// The query of a URL.
-pub(crate) struct Query<'a>(&'a str);
+pub struct Query<'a>(&'a str);
 
 impl<'a> Query<'a> {
     /// Returns the query of `uri`.
     ///
     /// # Errors
-    /// 400 if it is longer than [`QUERY_MAX_BYTES`].
-    pub(crate) fn from_uri(uri: &'a Uri) -> Result<Self, Failure> {
+    /// 400 if it is longer than 32 KiB.
+    pub fn from_uri(uri: &'a Uri) -> Result<Self, Failure> {
         let text = uri.query().unwrap_or_default();
         if text.len() > QUERY_MAX_BYTES {
             return Err(Failure::invalid("query", format_args!("expected at most {QUERY_MAX_BYTES} bytes")));
@@ -41,7 +40,7 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the names of the parameters.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &'a str> {
+    pub fn names(&self) -> impl Iterator<Item = &'a str> {
         let pairs = self.0.split('&').filter(|pair| !pair.is_empty());
         pairs.map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name))
     }
@@ -50,7 +49,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 if the field occurs twice or is not percent-encoded UTF-8.
-    pub(crate) fn text(&self, field: &str) -> Result<Option<String>, Failure> {
+    pub fn text(&self, field: &str) -> Result<Option<String>, Failure> {
         let pairs = self.0.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         let mut values = pairs.filter(|(key, _)| *key == field).map(|(_, value)| value);
         let Some(value) = values.next() else { return Ok(None) };
@@ -66,7 +65,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// Same as [`Query::text`].
-    pub(crate) fn filled(&self, field: &str) -> Result<Option<String>, Failure> {
+    pub fn filled(&self, field: &str) -> Result<Option<String>, Failure> {
         Ok(self.text(field)?.filter(|value| !value.is_empty()))
     }
 
@@ -74,7 +73,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 for another value than `true` and `false`.
-    pub(crate) fn flag(&self, field: &str) -> Result<bool, Failure> {
+    pub fn flag(&self, field: &str) -> Result<bool, Failure> {
         match self.text(field)?.as_deref() {
             None | Some("false") => Ok(false),
             Some("" | "true") => Ok(true),
@@ -86,7 +85,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 if it is not a number from 1 to `max`.
-    pub(crate) fn limit(&self, default_limit: usize, max: usize) -> Result<usize, Failure> {
+    pub fn limit(&self, default_limit: usize, max: usize) -> Result<usize, Failure> {
         let Some(text) = self.text("limit")? else { return Ok(default_limit) };
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());
         let number = text.parse().ok().filter(|number| digits && (1..=max).contains(number));
@@ -97,7 +96,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 for other text.
-    pub(crate) fn number(&self, field: &str) -> Result<Option<usize>, Failure> {
+    pub fn number(&self, field: &str) -> Result<Option<usize>, Failure> {
         let Some(text) = self.text(field)? else { return Ok(None) };
         let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
         number.map(Some).ok_or_else(|| Failure::invalid(field, "expected a number"))
@@ -107,7 +106,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 if it is not a valid name.
-    pub(crate) fn after_name(&self) -> Result<Option<Name>, Failure> {
+    pub fn after_name(&self) -> Result<Option<Name>, Failure> {
         self.text("after")?.map(|text| name("after", &text)).transpose()
     }
 
@@ -115,7 +114,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 if the path is missing or invalid, or has more than [`DEPTH_MAX`] names.
-    pub(crate) fn path(&self) -> Result<Vec<Name>, Failure> {
+    pub fn path(&self) -> Result<Vec<Name>, Failure> {
         let text = self.text("path")?.ok_or_else(|| Failure::invalid("path", "missing"))?;
         if text.is_empty() {
             return Ok(Vec::new());
@@ -130,7 +129,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 if it is not a number.
-    pub(crate) fn rules(&self) -> Result<Option<u64>, Failure> {
+    pub fn rules(&self) -> Result<Option<u64>, Failure> {
         self.text("rules")?
             .map(|text| text.parse().map_err(|_| Failure::invalid("rules", "expected a version number")))
             .transpose()
@@ -140,7 +139,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 if it is not a number.
-    pub(crate) fn growth_bytes(&self) -> Result<u64, Failure> {
+    pub fn growth_bytes(&self) -> Result<u64, Failure> {
         let number =
             |text: String| text.parse().map_err(|_| Failure::invalid("growth", "expected a number of bytes"));
         self.text("growth")?.map_or(Ok(0), number)
@@ -150,7 +149,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// 400 if it is missing or invalid.
-    pub(crate) fn after_cursor(&self) -> Result<Cursor, Failure> {
+    pub fn after_cursor(&self) -> Result<Cursor, Failure> {
         let text = self.text("after")?.ok_or_else(|| Failure::invalid("after", "missing"))?;
         let cursor = cursor_of(&text).ok().filter(|_| text.len() <= CURSOR_MAX_BYTES);
         cursor.ok_or_else(|| Failure::invalid_cursor("after"))

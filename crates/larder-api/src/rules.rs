@@ -1,9 +1,6 @@
 //! Stores the rules of devices as text, and notifies a device when its rules change. The device itself, its
 //! user and admins may change them.
 
-use crate::failure::Failure;
-use crate::{Body, Incoming, Service, answer};
-use http::{Method, Response, StatusCode, request};
 use larder_core::{Error, Result};
 use larder_drive::{Actor, Door, Drive, Placements};
 use larder_policy::rules::Rules;
@@ -12,9 +9,6 @@ use larder_store::catalog::{RECORD_MAX_BYTES, RawTable};
 use larder_store::{Durability, Expect, Op};
 use larder_team::{Caller, Token};
 use std::sync::Arc;
-
-/// The longest body, in bytes: a record in JSON, with room for escapes.
-const BODY_MAX_BYTES: usize = 2 * RECORD_MAX_BYTES;
 
 /// The author of a change of rules.
 pub struct RuleAuthor<'a> {
@@ -82,36 +76,4 @@ pub fn set(
     drive.commit(&Actor::new(Door::Api, 0, 0, by.user), expect, ops, Durability::Power)?;
     drive.notify_records();
     Ok(ruled)
-}
-
-/// Reads the new rules from a PUT; `None` for another method.
-pub(crate) async fn update_in(
-    head: &request::Parts,
-    body: Incoming,
-) -> Result<Option<WireRulesUpdate>, Failure> {
-    if head.method != Method::PUT {
-        return Ok(None);
-    }
-    answer::value(&head.headers, body, BODY_MAX_BYTES).await.map(Some)
-}
-
-/// Returns the rules of a device, after carrying out `update`.
-pub(crate) async fn call(
-    service: Arc<Service>,
-    caller: Caller,
-    id: String,
-    update: Option<WireRulesUpdate>,
-) -> Result<Response<Body>, Failure> {
-    let drive = service.drive.clone();
-    let team = service.team.clone();
-    let job = move || {
-        let device = team.tokens().device_named(&caller, &id)?;
-        let on = caller.token().map_or("", |device| &device.name);
-        match update {
-            None => read(&drive, &device.id),
-            Some(update) => set(&drive, &device, update, &RuleAuthor { user: &caller.user, on }),
-        }
-    };
-    let ruled = service.lane.change::<_, Error>(job).await?;
-    Ok(answer::json(StatusCode::OK, &ruled))
 }

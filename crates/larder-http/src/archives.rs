@@ -2,17 +2,18 @@
 
 use http::uri::PathAndQuery;
 use http::{Method, Request, Uri};
-use larder_api::{Api, ChosenFiles, sets_flag};
+use larder_api::sets_flag;
 use larder_core::{DrivePath, percent};
 use larder_dav::RequestedArchive;
+use larder_rest::{ChosenFiles, Rest};
 
 /// The parameter with which a client asks for a folder as an archive.
 const ZIP: &str = "zip";
 
 /// Turns a request for a folder or for chosen files into one of WebDAV. Returns false for any other request.
-pub(crate) fn turn<B>(request: &mut Request<B>, api: &Api) -> bool {
+pub(crate) fn turn<B>(request: &mut Request<B>, rest: &Rest) -> bool {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let Some((address, archive)) = requested(request.uri(), |id| api.archive(id)).filter(|_| is_read) else {
+    let Some((address, archive)) = requested(request.uri(), |id| rest.archive(id)).filter(|_| is_read) else {
         return false;
     };
     request.extensions_mut().insert(archive);

@@ -1,15 +1,16 @@
 //! Passes requests of the REST API for the content of a file to WebDAV, which serves it with ranges,
 //! conditions and the headers that keep active content out of the origin of this server. `router` asks for
-//! the address before it tries any other route. `larder-api` describes files under the same paths.
+//! the address before it tries any other route. `larder-rest` describes files under the same paths.
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
-use larder_api::{has_flag, requested_state};
+use larder_api::has_flag;
 use larder_core::ErrorKind;
 use larder_dav::{EarlierState, Reason};
 use larder_protocol::WireProblem;
+use larder_rest::requested_state;
 
 /// The parameter with which a client asks for a description in place of the content.
 const META: &str = "meta";

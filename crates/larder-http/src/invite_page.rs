@@ -19,8 +19,9 @@ use axum::{Extension, Router};
 use http::request::Builder;
 use http::{Request, StatusCode, Uri, header};
 use http_body_util::BodyExt;
-use larder_api::{Api, AuthError, LogIn, SessionCookie, UnknownClient};
+use larder_api::{AuthError, SessionCookie, UnknownClient};
 use larder_core::percent::encoded;
+use larder_rest::{LogIn, Rest};
 use larder_team::{Caller, OPERATOR};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub struct InvitePages {
     /// Checks the passwords of users who join with their account.
     pub auth: Arc<Auth>,
     /// Has the calls about invitations.
-    pub api: Api,
+    pub rest: Rest,
     /// Knows if a request came by HTTPS.
     pub guard: Arc<RequestGuard>,
 }
@@ -105,7 +106,7 @@ impl InvitePages {
     async fn ask(&self, call: Builder, body: String, who: Result<Caller, AuthError>) -> Answer {
         let call = call.header(header::CONTENT_TYPE, "application/json").body(Body::from(body));
         let call = call.expect("the path is made of parts of a valid one");
-        let response = self.api.handle(call, who).await;
+        let response = self.rest.handle(call.map(larder_api::incoming), who).await;
         let status = response.status();
         let session = response.extensions().get::<SessionCookie>().and_then(|cookie| cookie.0.clone());
         let text = response.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();

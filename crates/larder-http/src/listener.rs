@@ -88,7 +88,7 @@ impl HttpListener {
             }
         }
         // Event streams last for as long as their devices stay connected, so the connections would never end.
-        api.end_streams();
+        api.streams().end();
         let waiting: Vec<std::net::TcpStream> = accept::close(listener);
         for socket in waiting.into_iter().filter_map(|socket| TcpStream::from_std(socket).ok()) {
             // A client that has left already has no address.

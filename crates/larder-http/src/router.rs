@@ -23,10 +23,10 @@ use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use larder_api::{
-    Api, BodyError, SessionCookie, UnknownClient, carries_files, takes_password, without_secrets,
-};
+use larder_api::{Api, BodyError, SessionCookie, UnknownClient, without_secrets};
 use larder_core::{Error, ErrorKind};
+use larder_device_api::DeviceApi;
+use larder_rest::{Rest, carries_files, takes_password};
 use larder_team::Caller;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -50,8 +50,12 @@ pub struct Web {
     pub rates: RequestRates,
     /// WebDAV.
     pub dav: DavProjects,
-    /// The device protocol and the REST API.
+    /// The threads and streams that all requests share.
     pub api: Api,
+    /// The protocol of devices.
+    pub devices: DeviceApi,
+    /// The REST API.
+    pub rest: Rest,
     /// The pages of share links.
     pub shares: Shares,
     /// All other pages.
@@ -118,7 +122,7 @@ impl Web {
         connection: &ConnectionAccount,
     ) -> Response {
         connection.access.begin(client.address);
-        if archives::turn(&mut request, &self.api) || file_content::turn(&mut request) {
+        if archives::turn(&mut request, &self.rest) || file_content::turn(&mut request) {
             return file_content::adapted(self.dav(request, client, connection, None).await);
         }
         if let Some(place) = previews::place(&mut request) {
@@ -298,7 +302,13 @@ impl Web {
         if let Some(secret) = secret {
             request.extensions_mut().insert(SessionCookie(Some(secret)));
         }
-        let mut response = self.api.handle(request, who).await.map(Body::new);
+        let request = request.map(larder_api::incoming);
+        let response = if larder_rest::has(request.uri().path()) {
+            self.rest.handle(request, who)
+        } else {
+            self.devices.handle(request, who)
+        };
+        let mut response = response.await.map(Body::new);
         if let Some(SessionCookie(secret)) = response.extensions_mut().remove() {
             let cookie = cookie::set(secret.as_deref(), is_secure);
             response.headers_mut().insert(header::SET_COOKIE, cookie);

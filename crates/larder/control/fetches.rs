@@ -2,13 +2,13 @@
 //! of `larder-drive` does the work. Only the drive of a mirror has one.
 
 use super::protocol::TransferScope;
-use larder_api::FileProgress;
 use larder_core::{DrivePath, Error, NodeId, Result};
 use larder_drive::fetch::{self, FetchOrder, FetchProgress, FetchReason, Switches};
 use larder_drive::{Drive, Fetch};
 use larder_policy::plan::Priority;
 use larder_policy::transfer::percent_of;
 use larder_policy::{Direction, TransferState};
+use larder_rest::FileProgress;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;

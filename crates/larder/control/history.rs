@@ -1,5 +1,5 @@
 //! Lists versions and deleted entries, and restores them, for `larder versions`, `deleted` and `restore`.
-//! `larder-drive` does the work. The REST API has answers of its own, in `larder-api`.
+//! `larder-drive` does the work. The REST API has answers of its own, in `larder-rest`.
 
 use super::page;
 use super::protocol::{ControlReply, ControlRequest, encoded};

@@ -6,7 +6,6 @@
 
 use super::json_path;
 use crate::config::options::MountPolicy;
-use larder_api::RestCall;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::fetch::FetchOrder;
 use larder_drive::maintenance::TaskProgress;
@@ -14,6 +13,7 @@ use larder_http::bandwidth::accounts::LimitedAccount;
 use larder_http::bandwidth::limit_table::LimitTexts;
 use larder_policy::NetworkMode;
 use larder_policy::rules::RulesChange;
+use larder_rest::RestCall;
 use larder_sync::conflict::Keep;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -4,8 +4,8 @@
 //! See `docs/decisions/0180-commands-call-the-rest-api.md`.
 
 use super::handlers::Operator;
-use larder_api::RestCall;
 use larder_core::Result;
+use larder_rest::RestCall;
 use larder_team::{Caller, Team};
 use serde_json::Value;
 use std::sync::Arc;

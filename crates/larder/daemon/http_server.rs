@@ -7,9 +7,10 @@ use crate::config::server::ServerSettings;
 use crate::health::Health;
 use crate::metrics::Metrics;
 use axum::Router;
-use larder_api::{Api, ApiSettings, HealthSource};
+use larder_api::{Api, ApiSettings};
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::DavService;
+use larder_device_api::DeviceApi;
 use larder_gate::MemoryBudget;
 use larder_http::auth::basic::Auth;
 use larder_http::auth::rates::RequestRates;
@@ -28,6 +29,7 @@ use larder_http::router::Web;
 use larder_http::shares::Shares;
 use larder_http::tls::acme::{self, Renewal};
 use larder_http::tls::{CertificateSource, Tls, self_signed};
+use larder_rest::{HealthSource, Rest, RestParts};
 use larder_team::{Team, TeamSettings};
 use larder_thumbnails::{ThumbnailCipher, Thumbnails};
 use std::io;
@@ -121,14 +123,13 @@ impl HttpServer {
         };
         let user_limiter = Some(user_limiter(limiter.clone(), team.clone()));
         let health = Arc::new(Health::new(metrics.opened.clone(), counts.clone(), tls.clone()));
-        let api =
-            ApiSettings { budget, user_limiter, health: Some(source(&health)), ..ApiSettings::new(random) };
         let guard = Arc::new(guard(http, address, tls.is_some()));
         let shown = metrics.clone();
         let shown = PagesState::new(auth.clone(), Arc::new(move |usage| shown.text(usage)));
-        let api = Api::new(team.clone(), api)?;
+        let api = Api::new(team.clone(), ApiSettings { budget, ..ApiSettings::new(random) })?;
+        let rest = Rest::new(api.clone(), RestParts { user_limiter, health: Some(source(&health)) });
         let shares = Shares::new(auth.clone(), dav.clone(), guard.clone());
-        let invites = InvitePages { auth: auth.clone(), api: api.clone(), guard: guard.clone() };
+        let invites = InvitePages { auth: auth.clone(), rest: rest.clone(), guard: guard.clone() };
         let log_ins = provider_pages(http, &auth, &guard)?;
         let pages = pages::router(shown).merge(invite_page::router(invites)).merge(log_ins);
         let clients = NextcloudPages {
@@ -142,6 +143,8 @@ impl HttpServer {
             auth,
             rates: RequestRates::new(http.requests_per_user, counts.clone()),
             dav: DavProjects::new(team, api.clone(), home, metrics.opened.copy_mark()),
+            devices: DeviceApi::new(api.clone()),
+            rest,
             api,
             shares,
             pages: pages.merge(nextcloud::pages::router(clients)),

@@ -5,13 +5,13 @@ use crate::control::conflicts;
 use crate::control::handlers::Operator;
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
-use larder_api::messages::{
-    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, REPORTED_MAX, REPORTED_TEXT_MAX_BYTES,
-    ReportedConflict, ReportedFetch,
-};
 use larder_core::{DrivePath, Error, NodeId, Result};
 use larder_drive::fetch::{FetchOrder, FetchProgress, FetchScope, Switches};
 use larder_drive::{Drive, Fetch};
+use larder_rest::messages::{
+    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, REPORTED_MAX, REPORTED_TEXT_MAX_BYTES,
+    ReportedConflict, ReportedFetch,
+};
 use larder_sync::conflict::{ConflictPaths, Keep};
 use std::sync::Arc;
 use tokio::time::Instant;

@@ -8,10 +8,10 @@
 use super::certificates::trusted;
 use crate::config::data_directory::save_json;
 use crate::config::paths::log_ins;
-use larder_api::messages::ChangedPassword;
 use larder_core::{Error, Result};
 use larder_http::proxy::public_url::{PublicUrl, is_this_machine};
 use larder_remote::{ApiClient, Credentials, HttpOrigin, RateLimiter};
+use larder_rest::messages::ChangedPassword;
 use larder_store::log::Disk;
 use larder_team::NewPassword;
 use serde::{Deserialize, Serialize};

@@ -6,11 +6,11 @@ use super::certificates::trusted;
 use super::credentials::{RegisteredServer, with_code};
 use super::found_server::{FoundServer, Trust};
 use http::{HeaderName, header};
-use larder_api::REPLACES;
-use larder_api::messages::{NewDevice, RegisteredDevice};
 use larder_core::{Error, Result};
 use larder_http::tls::FINGERPRINT;
 use larder_remote::{ApiClient, Credentials};
+use larder_rest::REPLACES;
+use larder_rest::messages::{NewDevice, RegisteredDevice};
 use std::path::PathBuf;
 
 /// The settings of a login.

@@ -4,10 +4,10 @@
 use super::credentials::RegisteredServer;
 use crate::config::data_directory::save_json;
 use http::Method;
-use larder_api::messages::{ListPage, Project};
 use larder_core::{Name, Result, Role};
 use larder_drive::{Stoppable, Worker};
 use larder_remote::ApiClient;
+use larder_rest::messages::{ListPage, Project};
 use larder_store::log::Disk;
 use larder_team::HOME;
 use parking_lot::{Condvar, Mutex};

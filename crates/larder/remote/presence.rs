@@ -7,10 +7,10 @@
 
 use super::credentials::RegisteredServer;
 use crate::config::data_directory::save_json;
-use larder_api::{LogIn, RestCall};
 use larder_core::Result;
 use larder_drive::Clock;
 use larder_remote::{Credentials, Session};
+use larder_rest::{LogIn, RestCall};
 use larder_store::log::Disk;
 use larder_team::PRESENCE;
 use serde::{Deserialize, Serialize};

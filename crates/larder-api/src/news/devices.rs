@@ -2,8 +2,8 @@
 //! streams, and only while a user looks. Reports and orders are in memory and end with their stream, so the
 //! limit of streams bounds them.
 
-use crate::values::report::{DeviceOrder, DeviceReport};
 use larder_core::ProjectNumber;
+use larder_messages::{DeviceOrder, DeviceReport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(30);
 
 /// The streams of devices, in all projects. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct OnlineDevices(Arc<Mutex<StreamTable>>);
+pub struct OnlineDevices(Arc<Mutex<StreamTable>>);
 
 #[derive(Default)]
 struct StreamTable {
@@ -66,12 +66,12 @@ impl OnlineDevices {
     }
 
     /// Returns true if the device has a stream.
-    pub(crate) fn has(&self, device: &str) -> bool {
+    pub fn has(&self, device: &str) -> bool {
         self.0.lock().streams_of(device).next().is_some()
     }
 
     /// Returns the last reports of a device, and asks it for new ones.
-    pub(crate) fn reports(&self, device: &str) -> Vec<(ProjectNumber, DeviceReport)> {
+    pub fn reports(&self, device: &str) -> Vec<(ProjectNumber, DeviceReport)> {
         let mut reports = Vec::new();
         for stream in self.0.lock().streams_of(device) {
             if stream.asked_at.is_none_or(|asked| asked.elapsed() >= ASK_AGAIN) {
@@ -83,7 +83,7 @@ impl OnlineDevices {
     }
 
     /// Passes an order to a device, for one project or for all. Returns false if no stream takes it.
-    pub(crate) fn order(&self, device: &str, project: Option<ProjectNumber>, order: DeviceOrder) -> bool {
+    pub fn order(&self, device: &str, project: Option<ProjectNumber>, order: DeviceOrder) -> bool {
         let mut is_taken = false;
         for stream in self.0.lock().streams_of(device) {
             if project.is_none_or(|project| project == stream.project) && stream.orders.len() < ORDERS_MAX {
@@ -97,7 +97,7 @@ impl OnlineDevices {
 
     /// Keeps a report, and returns the orders that have waited for it. Returns `None` if the device has no
     /// stream with the number of the report.
-    pub(crate) fn note_report(&self, device: &str, report: DeviceReport) -> Option<Vec<DeviceOrder>> {
+    pub fn note_report(&self, device: &str, report: DeviceReport) -> Option<Vec<DeviceOrder>> {
         let mut table = self.0.lock();
         let stream = table.streams.get_mut(&(device.to_owned(), report.number))?;
         stream.report = Some(report);

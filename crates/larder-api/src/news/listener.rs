@@ -1,14 +1,14 @@
-//! Decides which events a device receives, and when. `events` and `socket` send them. A stream must end when
+//! Decides which events a device receives, and when. A stream must end when
 //! its caller loses access, which is checked with each heartbeat and after each change of permissions.
 
 use super::StreamSlot;
 use super::devices::DeviceStream;
-use crate::{Service, rules};
+use crate::{ProjectAccess, rules};
 use larder_core::{ErrorKind, Result};
 use larder_drive::Drive;
 use larder_protocol::WireNews;
 use larder_store::catalog::Cursor;
-use larder_team::{Caller, ProjectAction};
+use larder_team::{Caller, ProjectAction, TokenKind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -18,16 +18,17 @@ use tokio::time::{Instant, sleep_until};
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The state of a device when it opens a stream.
-pub(super) struct ResumePoint {
+#[derive(Default)]
+pub struct ResumePoint {
     /// Its cursor; `None` if that became invalid.
-    pub(super) cursor: Option<Cursor>,
+    pub cursor: Option<Cursor>,
     /// The version of its rules; `None` if it does not subscribe to them.
-    pub(super) rules: Option<u64>,
+    pub rules: Option<u64>,
 }
 
 /// The state of one stream.
-pub(super) struct Listener {
-    service: Arc<Service>,
+pub struct Listener {
+    project: Arc<ProjectAccess>,
     commits: watch::Receiver<u64>,
     ended: watch::Receiver<bool>,
     /// Notified when callers may have lost access.
@@ -54,7 +55,7 @@ pub(super) struct Listener {
 /// Returns the end of the feed, and true if there are changes after `after`. The end alone does not justify
 /// an event: it moves with every uploaded chunk, and devices would request changes again and again without
 /// finding any.
-pub(super) fn ahead(drive: &Drive, after: Option<&Cursor>) -> Result<(Cursor, bool)> {
+pub fn ahead(drive: &Drive, after: Option<&Cursor>) -> Result<(Cursor, bool)> {
     let Some(after) = after else { return Ok((drive.catalog().now()?, true)) };
     match drive.catalog().changes(after, 1) {
         Ok((changes, next)) if changes.is_empty() => Ok((next, false)),
@@ -76,7 +77,7 @@ async fn asked(online: Option<&DeviceStream>) {
 }
 
 /// What a stream has to do.
-pub(super) enum Occasion {
+pub enum Occasion {
     /// Look for news, because of a commit or of a request for a report.
     Commit,
     /// Send a heartbeat.
@@ -92,17 +93,18 @@ enum Wakeup {
 }
 
 impl Listener {
-    pub(super) fn new(
-        service: Arc<Service>,
+    /// Creates the listener of a stream that `slot` counts.
+    pub fn new(
+        project: Arc<ProjectAccess>,
         caller: Caller,
         known: ResumePoint,
         slot: Arc<StreamSlot>,
     ) -> Self {
         let now = Instant::now();
         Self {
-            commits: service.news.commits.subscribe(),
-            ended: service.news.streams.ended.subscribe(),
-            access: service.team.records().access_changes(),
+            commits: project.news().commits.subscribe(),
+            ended: project.api.streams().ended(),
+            access: project.team().records().access_changes(),
             // Something may have changed since the caller was authenticated.
             is_access_due: true,
             caller,
@@ -110,33 +112,36 @@ impl Listener {
             rules: known.rules,
             due: true,
             next: now,
-            beat: now + service.settings.heartbeat,
-            service,
+            beat: now + project.api.settings().heartbeat,
+            project,
             online: None,
             _slot: slot,
         }
     }
 
-    /// Returns a listener that also asks a device for reports.
-    pub(super) fn asking(self, online: Option<DeviceStream>) -> Self {
+    /// Returns a listener that also counts a device as online, and asks it for reports.
+    pub fn asking(self) -> Self {
+        let device = self.caller.token().filter(|token| token.kind == TokenKind::Device);
+        let online =
+            device.map(|device| self.project.api.streams().devices.add(&device.id, self.project.number));
         Self { online, ..self }
     }
 
     /// Returns the id of the device, for the log.
-    pub(super) fn device_id(&self) -> Option<&str> {
+    pub fn device_id(&self) -> Option<&str> {
         self.caller.token().map(|device| device.id.as_str())
     }
 
     /// Returns the interval of heartbeats.
-    pub(super) fn heartbeat(&self) -> Duration {
-        self.service.settings.heartbeat
+    pub fn heartbeat(&self) -> Duration {
+        self.project.api.settings().heartbeat
     }
 
     /// Returns the next event, or `None` at the end of the stream. One without any field is a heartbeat.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing: the next call returns the same event.
-    pub(super) async fn next(&mut self) -> Result<Option<WireNews>> {
+    pub async fn next(&mut self) -> Result<Option<WireNews>> {
         loop {
             match self.wait().await? {
                 None => return Ok(None),
@@ -155,7 +160,7 @@ impl Listener {
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing: the next call returns the same.
-    pub(super) async fn wait(&mut self) -> Result<Option<Occasion>> {
+    pub async fn wait(&mut self) -> Result<Option<Occasion>> {
         loop {
             if self.is_access_due {
                 if !self.may_listen().await? {
@@ -183,7 +188,7 @@ impl Listener {
                 Wakeup::May => return Ok(Some(Occasion::Commit)),
                 Wakeup::Beat => {
                     let may_listen = self.may_listen().await?;
-                    self.beat = Instant::now() + self.service.settings.heartbeat;
+                    self.beat = Instant::now() + self.project.api.settings().heartbeat;
                     return Ok(may_listen.then_some(Occasion::Beat));
                 }
             }
@@ -192,28 +197,28 @@ impl Listener {
 
     /// Notes that the client has the changes of the first `commits` commits. If there are more by now, the
     /// next look is due.
-    pub(super) fn has_read(&mut self, commits: u64) {
+    pub fn has_read(&mut self, commits: u64) {
         self.due = *self.commits.borrow_and_update() != commits;
         self.next = Instant::now() + PAUSE;
     }
 
     /// Returns an event if there are new changes, other rules, or a request for a report.
-    pub(super) async fn news(&mut self) -> Result<Option<WireNews>> {
+    pub async fn news(&mut self) -> Result<Option<WireNews>> {
         // Reset the flag before reading the feed: a commit in between then causes an extra event, not a
         // missing one.
         self.commits.borrow_and_update();
-        let drive = self.service.drive.clone();
+        let drive = self.project.drive.clone();
         let sent = self.sent.clone();
         let device = self.device_id().filter(|_| self.rules.is_some()).map(str::to_owned);
         let look = move || {
             let version = device.map(|device| rules::read(&drive, &device)).transpose()?;
             ahead(&drive, sent.as_ref()).map(|ahead| (ahead, version.map(|rules| rules.version)))
         };
-        let ((now, any), rules) = self.service.lane.call(look).await?;
+        let ((now, any), rules) = self.project.lane.call(look).await?;
         self.due = false;
         let mut event = WireNews::default();
         if any {
-            event.news = Some(self.service.cursor_at(&now)?);
+            event.news = Some(self.project.cursor_at(&now)?);
         }
         self.sent = Some(now);
         event.rules = rules.filter(|_| rules != self.rules);
@@ -228,13 +233,13 @@ impl Listener {
 
     /// Returns true if the device and its user still exist, and the user may still read the project.
     async fn may_listen(&self) -> Result<bool> {
-        let team = self.service.team.clone();
+        let team = self.project.team().clone();
         let caller = self.caller.clone();
-        let project = self.service.number;
+        let number = self.project.number;
         let look = move || -> Result<bool> {
             Ok(team.callers().confirm(&caller)?
-                && team.access().still_permits(&caller, project, ProjectAction::Read))
+                && team.access().still_permits(&caller, number, ProjectAction::Read))
         };
-        self.service.lane.call(look).await
+        self.project.lane.call(look).await
     }
 }

@@ -1,6 +1,5 @@
 //! Streams news over a WebSocket, or the events of a project. Source: RFC 6455.
 
-use super::feed::EventFeed;
 use super::listener::{Listener, Occasion};
 use super::transfers::{TransferFeed, TransferNotice};
 use crate::failure::Failure;
@@ -11,8 +10,7 @@ use futures_util::{SinkExt, StreamExt};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Version, header, request};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use larder_core::{Error, ErrorKind};
-use serde_json::json;
+use larder_core::ErrorKind;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
@@ -32,7 +30,7 @@ const SILENT_BEATS: u32 = 3;
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 
 /// A connection that can become a WebSocket.
-pub(crate) struct Upgrade {
+pub struct Upgrade {
     on: OnUpgrade,
     accept: HeaderValue,
 }
@@ -43,7 +41,7 @@ impl Upgrade {
     ///
     /// # Errors
     /// 400 for an invalid handshake, 426 for another version. Source: RFC 6455 § 4.2.1, § 4.2.2.
-    pub(crate) fn asked(head: &request::Parts) -> Result<Option<Self>, Failure> {
+    pub fn asked(head: &request::Parts) -> Result<Option<Self>, Failure> {
         let Some(on) = head.extensions.get::<OnUpgrade>() else { return Ok(None) };
         let is_asked = holds(&head.headers, header::UPGRADE, "websocket");
         if !is_asked || head.version != Version::HTTP_11 {
@@ -65,26 +63,24 @@ impl Upgrade {
         Ok(Some(Self { on: on.clone(), accept }))
     }
 
-    /// Returns the response that upgrades the connection, and starts a task that sends the events of
-    /// `listener`. With a `feed`, the task sends the new events of the project instead, whenever the listener
-    /// has news. With `transfers`, it also sends their events.
-    pub(super) fn answer(
+    /// Returns the response that upgrades the connection, and starts a task that sends the news of `source`
+    /// whenever `listener` has some. With `transfers`, it also sends their events.
+    pub fn answer(
         self,
         listener: Listener,
-        feed: Option<EventFeed>,
+        source: impl EventSource,
         transfers: Option<TransferFeed>,
     ) -> Response<Body> {
         self.open(move |connection| async move {
             let socket = EventSocket::new(connection, listener.heartbeat()).await;
-            Session { socket, listener, feed, transfers }.run().await;
+            let mut session = Session { socket, listener, source, transfers };
+            let Err(end) = session.send_events().await;
+            session.socket.close(end).await;
         })
     }
 
     /// Returns the response that upgrades the connection, and starts a task that passes it to `serve`.
-    pub(crate) fn open<F>(
-        self,
-        serve: impl FnOnce(UpgradedConnection) -> F + Send + 'static,
-    ) -> Response<Body>
+    pub fn open<F>(self, serve: impl FnOnce(UpgradedConnection) -> F + Send + 'static) -> Response<Body>
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -111,10 +107,11 @@ fn holds(headers: &HeaderMap, name: header::HeaderName, wanted: &str) -> bool {
     values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(wanted))
 }
 
-pub(crate) type UpgradedConnection = TokioIo<hyper::upgrade::Upgraded>;
+/// A connection after its upgrade.
+pub type UpgradedConnection = TokioIo<hyper::upgrade::Upgraded>;
 
 /// The reason for the end of a session.
-pub(super) enum End {
+pub enum End {
     /// The client is gone.
     Gone,
     /// The server closes the connection with this code.
@@ -122,7 +119,7 @@ pub(super) enum End {
 }
 
 /// A WebSocket that sends events, while its client only shows that it is there.
-pub(super) struct EventSocket {
+pub struct EventSocket {
     stream: WebSocketStream<UpgradedConnection>,
     /// The longest silence of the client.
     patience: Duration,
@@ -130,7 +127,8 @@ pub(super) struct EventSocket {
 }
 
 impl EventSocket {
-    pub(super) async fn new(connection: UpgradedConnection, heartbeat: Duration) -> Self {
+    /// Takes a connection whose client gets a ping after each `heartbeat`.
+    pub async fn new(connection: UpgradedConnection, heartbeat: Duration) -> Self {
         let config = WebSocketConfig::default()
             .max_message_size(Some(MESSAGE_MAX_BYTES))
             .max_frame_size(Some(MESSAGE_MAX_BYTES))
@@ -141,12 +139,12 @@ impl EventSocket {
     }
 
     /// Sends a message. Returns the end of the session if the connection failed.
-    pub(super) async fn send(&mut self, message: Message) -> Result<(), End> {
+    pub async fn send(&mut self, message: Message) -> Result<(), End> {
         self.stream.send(message).await.map_err(|_| End::Gone)
     }
 
     /// Sends a heartbeat.
-    pub(super) async fn ping(&mut self) -> Result<(), End> {
+    pub async fn ping(&mut self) -> Result<(), End> {
         self.send(Message::Ping(Default::default())).await
     }
 
@@ -154,7 +152,7 @@ impl EventSocket {
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
-    pub(super) async fn listen(&mut self) -> Result<(), End> {
+    pub async fn listen(&mut self) -> Result<(), End> {
         match timeout_at(self.received_at + self.patience, self.stream.next()).await {
             Ok(Some(Ok(Message::Ping(_) | Message::Pong(_)))) => {
                 self.received_at = Instant::now();
@@ -166,12 +164,12 @@ impl EventSocket {
     }
 
     /// Notes that nothing was read from the client since `began`. This time does not count as silence.
-    pub(super) fn was_busy(&mut self, began: Instant) {
+    pub fn was_busy(&mut self, began: Instant) {
         self.received_at += began.elapsed();
     }
 
     /// Ends the session.
-    pub(super) async fn close(mut self, end: End) {
+    pub async fn close(mut self, end: End) {
         if let End::Close(code) = end {
             let frame = CloseFrame { code, reason: "".into() };
             // If the client does not receive the frame, it still sees the connection close.
@@ -180,23 +178,28 @@ impl EventSocket {
     }
 }
 
+/// What a WebSocket sends: news for a device, or the events of a project.
+pub trait EventSource: Send + 'static {
+    /// Sends what is new, after `listener` has seen a commit.
+    fn send_news(
+        &mut self,
+        listener: &mut Listener,
+        socket: &mut EventSocket,
+    ) -> impl Future<Output = Result<(), End>> + Send;
+
+    /// Returns the message for an event of a transfer.
+    fn transfer_message(&self, notice: &TransferNotice) -> Result<String, End>;
+}
+
 /// The WebSocket of a device, or of a program that follows a project.
-struct Session {
+struct Session<S> {
     socket: EventSocket,
     listener: Listener,
-    feed: Option<EventFeed>,
+    source: S,
     transfers: Option<TransferFeed>,
 }
 
-impl Session {
-    async fn run(mut self) {
-        let end = match self.send_events().await {
-            Ok(never) => match never {},
-            Err(end) => end,
-        };
-        self.socket.close(end).await;
-    }
-
+impl<S: EventSource> Session<S> {
     async fn send_events(&mut self) -> Result<Infallible, End> {
         // The client learns at once that frames reach it.
         self.socket.ping().await?;
@@ -208,69 +211,28 @@ impl Session {
                     tokio::select! {
                         occasion = &mut occasion => break occasion,
                         notice = TransferFeed::next_of(&mut self.transfers) => {
-                            send_transfer(&mut self.socket, self.feed.as_ref(), &notice).await?;
+                            let text = self.source.transfer_message(&notice)?;
+                            self.socket.send(Message::text(text)).await?;
                         }
                         received = self.socket.listen() => received?,
                     }
                 }
             };
             let began = Instant::now();
-            let sent = match occasion {
-                Ok(Some(Occasion::Beat)) => Ok(self.socket.ping().await),
-                Ok(Some(Occasion::Commit)) if self.feed.is_some() => Ok(self.send_feed().await),
-                Ok(Some(Occasion::Commit)) => self.send_news().await,
-                Ok(None) => return Err(End::Close(CloseCode::Away)),
-                Err(error) => Err(error),
-            };
-            match sent {
-                Ok(sent) => sent?,
-                Err(error) => {
-                    tracing::warn!(device = self.listener.device_id(), %error, "news stream failed");
-                    return Err(End::Close(CloseCode::Error));
-                }
+            match occasion.map_err(|error| self.listener.failed(&error))? {
+                Some(Occasion::Beat) => self.socket.ping().await?,
+                Some(Occasion::Commit) => self.source.send_news(&mut self.listener, &mut self.socket).await?,
+                None => return Err(End::Close(CloseCode::Away)),
             }
             self.socket.was_busy(began);
         }
     }
-
-    /// Sends what a device has to know, if there is something new.
-    async fn send_news(&mut self) -> larder_core::Result<Result<(), End>> {
-        let Some(event) = self.listener.news().await? else { return Ok(Ok(())) };
-        let text = serde_json::to_string(&event).expect("plain values become JSON");
-        Ok(self.socket.send(Message::text(text)).await)
-    }
-
-    /// Sends all new events of the project. The session ends if the user has lost access.
-    async fn send_feed(&mut self) -> Result<(), End> {
-        while let Some(feed) = &mut self.feed {
-            let page = feed.next().await.map_err(ended)?;
-            if !page.is_empty() {
-                let text = feed.message(&page).map_err(ended)?;
-                self.socket.send(Message::text(text)).await?;
-            }
-            if !page.more {
-                self.listener.has_read(page.commits);
-                break;
-            }
-        }
-        Ok(())
-    }
 }
 
-fn ended(error: Error) -> End {
-    tracing::debug!(%error, "events ended");
-    End::Gone
-}
-
-/// Sends an event of a transfer. The session ends if the user has lost access.
-async fn send_transfer(
-    socket: &mut EventSocket,
-    feed: Option<&EventFeed>,
-    notice: &TransferNotice,
-) -> Result<(), End> {
-    let text = match feed {
-        Some(feed) => feed.with_transfer(notice).map_err(ended)?,
-        None => json!({ "transfer": notice }).to_string(),
-    };
-    socket.send(Message::text(text)).await
+impl Listener {
+    /// Logs the error that ends a WebSocket, and returns that end.
+    pub fn failed(&self, error: &larder_core::Error) -> End {
+        tracing::warn!(device = self.device_id(), %error, "news stream failed");
+        End::Close(CloseCode::Error)
+    }
 }

@@ -3,7 +3,7 @@
 //! This is not part of the change feed, because progress is not stored. After a lost connection, a client
 //! reads the state of its transfers.
 
-use crate::Service;
+use crate::ProjectAccess;
 use larder_core::{ProjectNumber, Role};
 use larder_policy::transfer::{TransferEvent, TransferSource, TransferState, percent_of};
 use larder_team::{Caller, Team, TransferNews, TransferStatus};
@@ -14,9 +14,10 @@ use tokio::sync::broadcast::error::RecvError;
 
 /// Something that happened to a transfer.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct TransferNotice {
+pub struct TransferNotice {
+    /// The type of the event.
     #[serde(rename = "type")]
-    pub(super) kind: &'static str,
+    pub kind: &'static str,
     transfer_id: String,
     /// The path that the file had in the project.
     path: String,
@@ -35,15 +36,15 @@ pub(super) struct TransferNotice {
     source_device_id: Option<String>,
     /// Why it failed.
     error_message: Option<String>,
-    /// The same in the form of earlier interfaces, which `EventFeed::with_transfer` sends beside it.
+    /// The same in the form of earlier interfaces, which the REST API sends beside it.
     #[serde(skip)]
-    pub(super) data: TransferNoticeData,
+    pub data: TransferNoticeData,
 }
 
 /// An event of a transfer with the names and units of earlier interfaces. Other programs read them, so they
 /// must not change.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct TransferNoticeData {
+pub struct TransferNoticeData {
     transfer_id: String,
     /// The path in the project, with a slash at its start.
     file_path: String,
@@ -105,7 +106,7 @@ impl TransferNotice {
 }
 
 /// The transfers of a project that a caller may see.
-pub(super) struct TransferFeed {
+pub struct TransferFeed {
     news: Receiver<Arc<TransferNews>>,
     team: Arc<Team>,
     project: ProjectNumber,
@@ -117,22 +118,22 @@ pub(super) struct TransferFeed {
 
 impl TransferFeed {
     /// Follows all transfers that `caller` may see.
-    pub(super) fn of_project(service: &Service, caller: &Caller) -> Self {
-        Self::new(service, caller, false)
+    pub fn of_project(project: &ProjectAccess, caller: &Caller) -> Self {
+        Self::new(project, caller, false)
     }
 
     /// Follows the transfers from and to the device that `caller` is.
-    pub(super) fn of_device(service: &Service, caller: &Caller) -> Self {
-        Self::new(service, caller, true)
+    pub fn of_device(project: &ProjectAccess, caller: &Caller) -> Self {
+        Self::new(project, caller, true)
     }
 
-    fn new(service: &Service, caller: &Caller, is_own: bool) -> Self {
-        let Service { team, role, .. } = service;
-        let project = service.number;
+    fn new(project: &ProjectAccess, caller: &Caller, is_own: bool) -> Self {
+        let team = project.team();
+        let role = project.role;
         // Only owners, and devices that send files, see transfers of others.
-        let is_for_user = *role != Role::Owner && !is_own;
-        let news = team.transfers().follow(project, is_for_user.then_some(caller.user.as_str()));
-        Self { news, team: team.clone(), project, caller: caller.clone(), role: *role, is_own }
+        let is_for_user = role != Role::Owner && !is_own;
+        let news = team.transfers().follow(project.number, is_for_user.then_some(caller.user.as_str()));
+        Self { news, team: team.clone(), project: project.number, caller: caller.clone(), role, is_own }
     }
 
     /// Returns the next event of `feed`, or waits forever if there is none.

@@ -5,7 +5,7 @@ use crate::support::{World, name};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http_body_util::BodyExt;
-use larder_api::{Api, ApiSettings};
+use larder_api::ApiSettings;
 use larder_core::NodeId;
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{Attrs, RawTable, Replace, Unlink, XATTR_MAX_BYTES, XattrMode};
@@ -49,7 +49,7 @@ fn upgrade(world: &mut World) {
     let value = Some(json!([{ "number": PLAIN_EPOCH, "began": [] }]).to_string().into_bytes());
     let key = settings::EPOCHS.to_vec();
     world.commit(vec![Op::SetRecord { table: RawTable::Settings, key, value }]);
-    world.api = Api::new(world.team.clone(), ApiSettings::new(support::noise)).expect("the service starts");
+    world.api = support::Apis::new(&world.team, ApiSettings::new(support::noise));
 }
 
 #[test]
@@ -310,7 +310,7 @@ fn news_are_sent_at_once_and_after_commits() {
         events += 1;
         assert!(events < 100, "too many events for 200 commits");
     }
-    world.api.end_streams();
+    world.api.shared.streams().end();
     assert_eq!(world.next(&mut stream), None);
     assert!(world.next(&mut open(&world.cursor(&ann))).is_none(), "new streams end at once");
 }

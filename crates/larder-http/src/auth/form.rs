@@ -2,7 +2,7 @@
 
 use super::refusal::Refusal;
 use crate::html::SentForm;
-use larder_api::LogIn;
+use larder_rest::LogIn;
 
 /// Returns the form. Its button has the text `button`.
 pub(crate) fn html(button: &str) -> String {

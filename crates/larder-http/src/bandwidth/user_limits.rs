@@ -4,9 +4,9 @@
 use super::accounts::LimitedAccount;
 use super::limit_table::{LimitUpdate, RateLimits};
 use super::limiter::Limiter;
-use larder_api::{UserLimiter, UserLimits};
 use larder_core::Result;
 use larder_policy::Timetable;
+use larder_rest::{UserLimiter, UserLimits};
 use larder_team::{Caller, Team};
 use std::sync::Arc;
 

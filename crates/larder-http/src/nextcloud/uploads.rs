@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use larder_api::{Api, BodyError};
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::{JoinedContent, XmlWriter};
+use larder_rest::{ArrivingPiece, receive_piece};
 use larder_team::{Caller, NumberedPiece, Team, UploadStatus};
 use std::sync::Arc;
 
@@ -104,7 +105,8 @@ impl Uploads<'_> {
     {
         let number = number_of(piece)?;
         let id = self.find(name).await?.upload.id();
-        self.api.receive_piece(self.caller.clone(), id, number, body).await?;
+        let piece = ArrivingPiece { upload: id, number, body: larder_api::incoming(body) };
+        receive_piece(self.api, self.caller.clone(), piece).await?;
         Ok((StatusCode::CREATED, [(header::ETAG, format!("\"{number}\""))]).into_response())
     }
 

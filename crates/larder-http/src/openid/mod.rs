@@ -8,7 +8,7 @@ pub mod pages;
 pub mod provider;
 
 use super::html::escaped;
-use larder_api::PROVIDER_LOG_IN;
+use larder_rest::PROVIDER_LOG_IN;
 use larder_team::Team;
 
 /// Returns a paragraph with a link for a log-in with the provider, after which the browser goes to the path

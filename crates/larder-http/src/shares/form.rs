@@ -3,8 +3,8 @@
 
 use crate::request_body::RequestBody;
 use hyper::body::{Body, Bytes, Frame};
-use larder_api::{FormEvent, Multipart};
 use larder_core::{Error, Result};
+use larder_rest::{FormEvent, Multipart};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::pin::Pin;

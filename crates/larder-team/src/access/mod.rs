@@ -94,6 +94,7 @@ pub(crate) struct ResolvedProject {
 }
 
 /// A project that a caller has entered.
+#[derive(Clone)]
 pub struct ProjectHandle {
     /// Its number.
     pub number: ProjectNumber,

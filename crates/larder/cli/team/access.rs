@@ -6,10 +6,10 @@ use super::team_server::{RunningServer, TeamServer};
 use crate::control::client::decoded;
 use crate::remote::certificates::trusted;
 use crate::remote::credentials::RegisteredServer;
-use larder_api::messages::{CreatedAppPassword, NewAppPassword};
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
 use larder_remote::{ApiClient, Credentials};
+use larder_rest::messages::{CreatedAppPassword, NewAppPassword};
 use larder_team::Scopes;
 use serde_json::json;
 

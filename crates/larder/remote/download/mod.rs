@@ -8,9 +8,6 @@ mod target;
 use super::pause::{pause, pause_after};
 use crate::random;
 use http::Method;
-use larder_api::messages::{
-    NewDownload, RequestMode, RequestedDownload, TransferAction, TransferChange, TransferEntry,
-};
 use larder_core::{DrivePath, Error, ErrorKind, Node, Result, percent};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::retry::URGENT_CEILING;
@@ -18,6 +15,9 @@ use larder_policy::transfer::Patience;
 use larder_policy::{Retry, TransferState};
 use larder_protocol::{Cancel, Origin};
 use larder_remote::{ApiClient, HttpOrigin};
+use larder_rest::messages::{
+    NewDownload, RequestMode, RequestedDownload, TransferAction, TransferChange, TransferEntry,
+};
 use larder_sync::Download;
 use parking_lot::{Condvar, Mutex};
 use std::fs::File;

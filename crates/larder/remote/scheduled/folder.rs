@@ -11,8 +11,8 @@
 
 use crate::config::data_directory::save_json;
 use crate::config::paths::{config_directory, home};
-use larder_api::messages::{ScheduleEntry, ScheduleType};
 use larder_core::{Error, Result};
+use larder_rest::messages::{ScheduleEntry, ScheduleType};
 use larder_store::log::Disk;
 use larder_team::Resolution;
 use serde::{Deserialize, Serialize};

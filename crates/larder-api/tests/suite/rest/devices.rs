@@ -2,9 +2,10 @@
 
 use super::{caller, ok, send, send_bytes};
 use crate::support::World;
-use larder_api::{ApiSettings, Body, UserLimiter, UserLimits};
+use larder_api::{ApiSettings, Body};
 use larder_core::NodeId;
 use larder_policy::Timetable;
+use larder_rest::{UserLimiter, UserLimits};
 use larder_team::Caller;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -161,7 +162,8 @@ fn a_user_and_each_device_have_a_week_of_speeds() {
         Ok(limits.clone())
     };
     let limiter = UserLimiter::new(limit, || Ok(()));
-    let world = World::with(|settings| ApiSettings { user_limiter: Some(limiter), ..settings });
+    let mut world = World::new();
+    world.api.limit_with(limiter);
     let path = format!("{}/limits", Laptop::new(&world).path);
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let week = json!({ "windows": [

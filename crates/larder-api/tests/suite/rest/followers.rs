@@ -64,7 +64,7 @@ fn a_busy_member_delays_no_events() {
     let (end, ended) = mpsc::channel::<()>();
     let api = world.api.clone();
     world.runtime.spawn(async move {
-        let busy = api.run(&ann, move |_, _| {
+        let busy = api.shared.run(&ann, move |_, _| {
             begin.send(()).expect("the test waits");
             Ok(ended.recv().is_ok())
         });

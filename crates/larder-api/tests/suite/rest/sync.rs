@@ -3,10 +3,10 @@
 use super::{caller, ok, send};
 use crate::support::World;
 use larder_api::rules::{self, RuleAuthor};
-use larder_api::{ApiSettings, UserLimiter, UserLimits};
 use larder_core::Error;
 use larder_policy::Timetable;
 use larder_protocol::WireRulesUpdate;
+use larder_rest::{UserLimiter, UserLimits};
 use larder_team::Caller;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -72,7 +72,8 @@ fn users_limit_themselves_unless_an_admin_has() {
         Ok(limits.clone())
     };
     let limiter = UserLimiter::new(limit, || Ok(()));
-    let world = World::with(|settings| ApiSettings { user_limiter: Some(limiter), ..settings });
+    let mut world = World::new();
+    world.api.limit_with(limiter);
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let post = "POST /api/sync/bandwidth/limit";
     let new = json!({

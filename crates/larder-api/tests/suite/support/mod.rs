@@ -15,7 +15,9 @@ use larder_api::{Api, ApiSettings, AuthError, Body};
 use larder_core::{
     ChunkId, Head, LazyManifest, Manifest, Name, Node, NodeContent, NodeId, NodeKind, Timestamp,
 };
+use larder_device_api::DeviceApi;
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts, WriteTarget};
+use larder_rest::{Rest, RestParts, UserLimiter};
 use larder_store::catalog::{Cursor, NewNode, RawTable};
 use larder_store::faulty::{Faults, Faulty};
 use larder_store::log::{self, LogStore};
@@ -102,8 +104,41 @@ const USERS: [(&str, &str); 3] = [("ann", "owner"), ("ed", "editor"), ("vic", "v
 const HASH: &str =
     "$argon2id$v=19$m=8,t=1,p=1$YSBzYWx0IG9mIHRlc3RzIQ$OxgZLOt/j8swpt0WyHZjawmnAOznncaMNjEb5rVd+qU";
 
+/// Both APIs, as a server has them.
+#[derive(Clone)]
+pub struct Apis {
+    pub shared: Api,
+    devices: DeviceApi,
+    rest: Rest,
+}
+
+impl Apis {
+    pub fn new(team: &Arc<Team>, settings: ApiSettings) -> Self {
+        let shared = Api::new(team.clone(), settings).expect("the service starts");
+        let rest = Rest::new(shared.clone(), RestParts::default());
+        Self { devices: DeviceApi::new(shared.clone()), rest, shared }
+    }
+
+    pub fn limit_with(&mut self, limiter: UserLimiter) {
+        self.rest = Rest::new(self.shared.clone(), RestParts { user_limiter: Some(limiter), health: None });
+    }
+
+    pub async fn handle<B>(&self, request: Request<B>, by: Result<Caller, AuthError>) -> http::Response<Body>
+    where
+        B: http_body::Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<larder_api::BodyError>,
+    {
+        let request = request.map(larder_api::incoming);
+        if larder_rest::has(request.uri().path()) {
+            self.rest.handle(request, by).await
+        } else {
+            self.devices.handle(request, by).await
+        }
+    }
+}
+
 pub struct World {
-    pub api: Api,
+    pub api: Apis,
     pub team: Arc<Team>,
     pub drive: Arc<Drive>,
     pub clock: Clock,
@@ -167,7 +202,7 @@ impl World {
         let store = Arc::new(MemoryProjects::new(catalog));
         let parts = TeamParts { store, home: drive.clone(), clock: clock.clone(), random: noise };
         let team = Team::open(parts, TeamSettings::default()).expect("the team opens");
-        let api = Api::new(team.clone(), change(ApiSettings::new(noise))).expect("the service starts");
+        let api = Apis::new(&team, change(ApiSettings::new(noise)));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("the runtime starts");
         World { api, team, drive, clock, faults: Faults::default(), runtime }

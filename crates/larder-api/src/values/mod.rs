@@ -1,8 +1,0 @@
-//! Forms of values in JSON, as the REST API and events have them.
-
-pub(crate) mod author;
-pub(crate) mod entry;
-pub(crate) mod health;
-pub(crate) mod pins;
-pub(crate) mod report;
-pub(crate) mod time;

@@ -1,0 +1,124 @@
+//! The access rules of endpoints, and how the description of the API shows them. `endpoint` checks them.
+
+use larder_api::AcceptedCredentials;
+use larder_team::ProjectAction;
+use serde_json::{Value, json};
+
+/// The access rule of an endpoint. It is checked before the handler runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Anyone, also without credentials.
+    Open,
+    /// Every user. A token that is for files only may call it if it changes nothing.
+    User,
+    /// Every user. A token that is for files may also change itself, which the handler checks.
+    Token,
+    /// Every user who is there, and tokens about themselves, which the handler checks.
+    TokenEnd,
+    /// Every user. The credentials may open one project only, but they must allow changes. The handler checks
+    /// what the user may do in the project.
+    Writer,
+    /// Every user, and strangers, if the path names an invitation that has not ended.
+    Invited,
+    /// Every user who has logged in with the password, also in a session.
+    Own,
+    /// Every user who is there: see [`Callers::check_presence`](larder_team::Callers::check_presence).
+    Present,
+    /// Every user, with the password in the request itself.
+    Password,
+    /// Admins. From a token, the scope `admin` is needed.
+    Admin,
+    /// Admins who are there.
+    PresentAdmin,
+    /// Users who may do this in the project that the path names.
+    Project(ProjectAction),
+    /// Those among them who are there.
+    PresentIn(ProjectAction),
+    /// Admins, and users who may do this in the project that the query names.
+    AdminOr(ProjectAction),
+    /// Members about themselves, with the password, and users who may do this in the project that the path
+    /// names.
+    SelfOr(ProjectAction),
+}
+
+impl Access {
+    /// Says who may call the endpoint.
+    pub(crate) fn about(self) -> &'static str {
+        match self {
+            Access::Open => "Anyone, also without logging in.",
+            Access::User => "Every user. To change something, an app password needs the scope `admin`.",
+            Access::Token => "Every user. An app password without the scope `admin` changes only itself.",
+            Access::TokenEnd => {
+                "Every user, with the password or in a session of the last 10 minutes. A token may end \
+                 itself."
+            }
+            Access::Writer => "Owners and editors of the project that gets the file.",
+            Access::Invited => "Everyone who has the invitation, also without logging in.",
+            Access::Own => "Every user, with the password or in a session. Tokens are refused.",
+            Access::Present => {
+                "Every user, with the password or in a session of the last 10 minutes. Tokens are refused."
+            }
+            Access::Password => {
+                "Every user, with the password in the request. A session sends it in the body, as \
+                 `current_password`. Tokens are refused."
+            }
+            Access::Admin => "Admins.",
+            Access::PresentAdmin => {
+                "Admins, with the password or in a session of the last 10 minutes. Tokens are refused."
+            }
+            Access::PresentIn(_) => {
+                "Owners of the project, and admins, with the password or in a session of the last \
+                 10 minutes. Tokens are refused."
+            }
+            Access::AdminOr(_) => "Admins, and the owners of a project for what is about it.",
+            Access::SelfOr(_) => "Owners of the project, admins, and members about themselves.",
+            Access::Project(ProjectAction::Describe) => "Members of the project, and admins.",
+            Access::Project(ProjectAction::Read) => "Members of the project.",
+            Access::Project(ProjectAction::Write | ProjectAction::Share) => {
+                "Owners and editors of the project."
+            }
+            Access::Project(ProjectAction::Manage) => "Owners of the project, and admins.",
+            Access::Project(ProjectAction::Administer) => "Admins.",
+        }
+    }
+
+    /// Returns the ways to log in, as OpenAPI describes them.
+    pub(crate) fn security(self) -> Value {
+        match self {
+            Access::Open => json!([]),
+            Access::Invited => json!([{}, { "password": [] }, { "token": [] }, { "session": [] }]),
+            _ if self.needs_presence() || matches!(self, Access::Own | Access::Password) => {
+                json!([{ "password": [] }, { "session": [] }])
+            }
+            _ => json!([{ "password": [] }, { "token": [] }, { "session": [] }]),
+        }
+    }
+
+    /// Returns true if the user has to be there: see
+    /// [`Callers::check_presence`](larder_team::Callers::check_presence).
+    pub(crate) fn needs_presence(self) -> bool {
+        matches!(self, Access::Present | Access::PresentAdmin | Access::PresentIn(_))
+    }
+
+    /// Returns the credentials that a caller without any should send.
+    pub(crate) fn credentials(self) -> AcceptedCredentials {
+        if self.needs_presence() || matches!(self, Access::Own | Access::Password) {
+            AcceptedCredentials::Password
+        } else {
+            AcceptedCredentials::Either
+        }
+    }
+
+    /// Returns true if the token of a device may not be enough.
+    pub(crate) fn needs_password(self) -> bool {
+        !matches!(
+            self,
+            Access::Open
+                | Access::User
+                | Access::Token
+                | Access::Invited
+                | Access::Writer
+                | Access::Project(ProjectAction::Describe | ProjectAction::Read | ProjectAction::Write)
+        )
+    }
+}

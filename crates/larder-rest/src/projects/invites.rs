@@ -1,0 +1,179 @@
+//! Invitations to a project: their administration by owners, and how people join with one.
+
+use crate::call::ApiCall;
+use crate::change::refused;
+use crate::create::create;
+use crate::page::Section;
+use crate::reply::{Outcome, Reply};
+use crate::{time, words};
+use http::StatusCode;
+use larder_api::Failure;
+use larder_core::Role;
+use larder_team::{Joined, SignUp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// An invitation to a project.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Invite {
+    /// 16 hexadecimal digits.
+    id: String,
+    #[schema(schema_with = words::role)]
+    role: Role,
+    /// The user who made it, or `(operator)` for a command on the server's machine.
+    by: String,
+    /// When it was made.
+    #[schema(format = DateTime)]
+    made: String,
+    /// When it ends.
+    #[schema(format = DateTime)]
+    expires: String,
+    /// How many users can still join with it.
+    uses: u32,
+}
+
+/// An invitation to make.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewInvite {
+    #[schema(schema_with = words::role_or_null)]
+    role: Option<Role>,
+    /// When it ends, within a year. Without it, it lasts 7 days.
+    #[schema(format = DateTime)]
+    expires: Option<String>,
+    /// How many users can join with it, up to 1,000. Without it, one.
+    uses: Option<u32>,
+}
+
+/// A new invitation.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct CreatedInvite {
+    /// The entry, as in lists.
+    #[serde(flatten)]
+    invite: Invite,
+    /// The secret. No other answer contains it.
+    token: String,
+    /// The page on which people accept the invitation: a URL, or a path if the server does not know its
+    /// public URL. It contains the secret.
+    link: String,
+}
+
+/// An invitation, as the invited people see it.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Invitation {
+    /// The name of the project.
+    project: String,
+    #[schema(schema_with = words::role)]
+    role: Role,
+    /// The user who invites, or `(operator)`.
+    by: String,
+    /// When the invitation ends.
+    #[schema(format = DateTime)]
+    expires: String,
+}
+
+/// The account of a new user. A user who is logged in sends none of this.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewAccount {
+    /// Letters, digits and `. _ - @`, at most 64 bytes.
+    name: Option<String>,
+    /// 8 to 1,024 bytes.
+    password: Option<String>,
+}
+
+/// The membership of a user who has accepted an invitation.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Membership {
+    /// The name of the user.
+    user: String,
+    /// The id of the project.
+    project: String,
+    /// The name under which the user sees the project.
+    name: String,
+    #[schema(schema_with = words::role)]
+    role: Role,
+}
+
+/// Lists the invitations that can still be accepted.
+pub(crate) fn list(call: &ApiCall) -> Outcome {
+    let by = call.by()?;
+    let project = call.param("project");
+    Section::from_call(call, "")?
+        .fill(|after, limit| call.team.invites().list(by, project, after, limit), |invite| Ok(shown(&invite)))
+}
+
+/// Makes an invitation.
+pub(crate) fn add(call: &ApiCall) -> Outcome {
+    let NewInvite { role, expires, uses } = call.json()?;
+    let new = larder_team::NewInvite {
+        role: role.unwrap_or(Role::Editor),
+        expires: expires.map(|end| time::parse("expires", &end)).transpose()?,
+        uses: uses.unwrap_or(1),
+    };
+    let by = call.by()?;
+    let project = call.param("project");
+    create(
+        call,
+        || call.team.invites().make(by, project, &new),
+        |(invite, secret)| {
+            let link = call.team.link(&format!("/invite/{secret}"));
+            let created = CreatedInvite { invite: shown(invite), token: secret.clone(), link };
+            Reply::json(StatusCode::CREATED, &created)
+        },
+    )
+}
+
+/// Removes an invitation.
+pub(crate) fn remove(call: &ApiCall) -> Outcome {
+    call.team.invites().remove(call.by()?, call.param("project"), call.param("id")).map_err(refused)?;
+    Ok(Reply::empty())
+}
+
+/// Describes an invitation, also for people without an account.
+pub(crate) fn one(call: &ApiCall) -> Outcome {
+    let (invite, project) = call.team.invites().invitation(call.param("token"))?;
+    let larder_team::Invite { role, by, expires, .. } = invite;
+    Ok(Reply::ok(&Invitation { project, role, by, expires: time::rfc3339(expires) }))
+}
+
+/// Lets the caller join the project, or a new user, who gets an account.
+pub(crate) fn accept(call: &ApiCall) -> Outcome {
+    let team = &call.team;
+    let token = call.param("token");
+    let NewAccount { name, password } = call.json()?;
+    if name.is_none() && password.is_none() {
+        let by = call.by().map_err(|failure| failure.hint("or send a name and a password to sign up"))?;
+        return create(call, || team.invites().accept(by, token), membership);
+    }
+    if call.caller.is_some() {
+        return Err(Failure::invalid("name", "expected none from a user who is logged in"));
+    }
+    let name = name.ok_or_else(|| Failure::invalid("name", "missing"))?;
+    let password = password.ok_or_else(|| Failure::invalid("password", "missing"))?;
+    let new = SignUp::new(name, password, call.client.clone());
+    create(call, || team.invites().sign_up(token, &new), membership)
+}
+
+fn membership(joined: &Joined) -> Reply {
+    let Joined { member, project } = joined;
+    let membership = Membership {
+        user: member.user.clone(),
+        project: project.clone(),
+        name: member.label.clone(),
+        role: member.role,
+    };
+    Reply::json(StatusCode::CREATED, &membership)
+}
+
+fn shown(invite: &larder_team::Invite) -> Invite {
+    let larder_team::Invite { id, role, by, made, expires, uses_left, .. } = invite;
+    Invite {
+        id: id.clone(),
+        role: *role,
+        by: by.clone(),
+        made: time::rfc3339(*made),
+        expires: time::rfc3339(*expires),
+        uses: *uses_left,
+    }
+}
