@@ -24,10 +24,10 @@ fn main() -> Result<()> {
         )?;
     }
     let path = DrivePath::parse("/note")?;
-    for version in drive.versions(&path)? {
+    for version in drive.history().versions(&path)? {
         println!("version {}: {} bytes", version.number, version.node.size_bytes());
     }
-    let restored = drive.restore(&actor, &path, RestorePoint::Version(1), None)?;
+    let restored = drive.history().restore(&actor, &path, RestorePoint::Version(1), None)?;
     let bytes = drive.reader(&restored.node)?.read(0, usize::MAX)?;
     println!("restored: {}", String::from_utf8_lossy(&bytes));
     Ok(())

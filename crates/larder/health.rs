@@ -74,7 +74,7 @@ impl Health {
     /// Returns the present state. Blocks.
     pub fn report(&self) -> Result<HealthReport> {
         let OpenDrive { drive, store, .. } = &*self.opened;
-        let available_bytes = drive.free_bytes()?;
+        let available_bytes = drive.quota().free_bytes()?;
         let record = drive.catalog().record(RawTable::Settings, LAST_SCRUB)?;
         let scrub: Option<ScrubSummary> = record.and_then(|record| serde_json::from_slice(&record).ok());
         let certificate = self.tls.as_ref().and_then(|tls| tls.validity());

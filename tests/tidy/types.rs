@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const FILES_MAX: usize = 8;
 
 /// The crates and types that have more such files, with their number. It may only fall.
-const CEILINGS: [(&str, &str, usize); 6] = [
-    ("larder-drive", "Drive", 32),
+const CEILINGS: [(&str, &str, usize); 5] = [
     ("larder-drive", "FetchState", 10),
     ("larder-store", "Engine", 12),
     ("larder-store", "KvCatalog", 15),

@@ -74,6 +74,6 @@ pub fn set(
     let expect = vec![Expect::Record(table, key.clone(), before)];
     let ops = vec![Op::SetRecord { table, key, value: Some(value) }];
     drive.commit(&Actor::new(Door::Api, 0, 0, by.user), expect, ops, Durability::Power)?;
-    drive.notify_records();
+    drive.subscribers().notify_records();
     Ok(ruled)
 }

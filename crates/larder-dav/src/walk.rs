@@ -123,7 +123,7 @@ impl Walk {
                 self.href.truncate(self.open.last().map_or(0, |open| open.href_len));
                 continue;
             }
-            open.page = self.drive.list(open.folder, open.after.as_ref(), open.page_max)?;
+            open.page = self.drive.tree().list(open.folder, open.after.as_ref(), open.page_max)?;
             open.ended = open.page.is_empty();
             open.after = open.page.last().map(|listed| listed.name.clone());
             open.page.reverse();

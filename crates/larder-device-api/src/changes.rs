@@ -50,10 +50,10 @@ fn changes_after(service: &Service, after: &Cursor, mut limit: usize) -> Result<
 /// Returns the space of a project with a quota. WebDAV shows the same numbers to the device's user.
 fn space(service: &Service) -> Result<Option<WireSpace>> {
     let drive = &service.drive;
-    if drive.quota_space(service.seen_by)?.is_none() {
+    if drive.quota().space(service.seen_by)?.is_none() {
         return Ok(None);
     }
-    let Usage { used_bytes, available_bytes, .. } = drive.usage_seen_by(service.seen_by)?;
+    let Usage { used_bytes, available_bytes, .. } = drive.quota().usage_seen_by(service.seen_by)?;
     Ok(Some(QuotaSpace { used_bytes, available_bytes }.into()))
 }
 

@@ -29,15 +29,15 @@ pub(crate) async fn one(
     let lane = service.lane.clone();
     let body = lane.call(move || {
         let absent = || Error::not_found(format!("node {node} has no chunk {id}"));
-        let _hold = own.drive.hold();
+        let _hold = own.drive.commits().hold();
         if !own.holdings.held(&own.drive, node, &[id])?.contains(&id) {
             return Err(absent());
         }
         if unchanged {
             return Ok(None);
         }
-        own.drive.check_chunks(node, &[id])?;
-        own.drive.chunk_once(node, &id).map(Some).map_err(|error| match error.kind() {
+        own.drive.held().check_chunks(node, &[id])?;
+        own.drive.contents().chunk_once(node, &id).map(Some).map_err(|error| match error.kind() {
             ErrorKind::NotFound => absent(),
             _ => error,
         })
@@ -80,11 +80,11 @@ pub(crate) async fn many(service: Arc<Service>, wanted: WantedChunks) -> Result<
     let WantedChunks { node, ids } = wanted;
     let own = service.clone();
     let look = move || {
-        let hold = own.drive.hold();
+        let hold = own.drive.commits().hold();
         let held = own.holdings.held(&own.drive, node, &ids)?;
         // No device has to be online for a chunk that the file does not have.
         let listed: Vec<ChunkId> = ids.iter().filter(|id| held.contains(*id)).copied().collect();
-        own.drive.check_chunks(node, &listed)?;
+        own.drive.held().check_chunks(node, &listed)?;
         let chunks = ids.into_iter().map(|id| FrameChunk { node, id, is_held: held.contains(&id) });
         framed(&own.drive, chunks.collect(), hold)
     };
@@ -110,7 +110,7 @@ pub(crate) async fn of_files(
     let wanted: Vec<FileChunk> = wanted.iter().map(FileChunk::decode).collect();
     let own = service.clone();
     let look = move || {
-        let hold = own.drive.hold();
+        let hold = own.drive.commits().hold();
         let mut chunks = Vec::with_capacity(wanted.len());
         for of_file in wanted.chunk_by(|one, next| one.node == next.node) {
             let ids: Vec<ChunkId> = of_file.iter().map(|chunk| chunk.id).collect();

@@ -40,7 +40,7 @@ pub(crate) async fn carry_out(
     let push = move || {
         let PushRequest { entries, may_be_held, sources } = read(&body)?;
         let drive = &own.drive;
-        let is_held = may_be_held && drive.has_held();
+        let is_held = may_be_held && drive.held().any();
         let sources = is_held.then(|| held_among(drive, sources)).transpose()?;
         let allowed = AllowedReferences { ranges: Ranges::given(drive)?, sources, holdings: &own.holdings };
         Ok::<_, Failure>(answer::json(StatusCode::OK, &apply_entries(&own, &actor, &allowed, entries)?))
@@ -160,7 +160,7 @@ fn apply_entries(
     if done > 0 {
         // Read before `wait_durable`, which may not cover what others commit meanwhile.
         cursor = Some(service.cursor_at(&drive.catalog().now()?)?);
-        drive.wait_durable()?;
+        drive.commits().wait_durable()?;
     }
     let refused = refused.map(Refused::into_wire);
     Ok(WirePushed { done, refused, changes: touched.changes(drive)?, cursor })
@@ -229,7 +229,7 @@ fn commit(
     }
     let mut ops = commit_of(entries);
     ops.extend(entries[1..].iter().map(|entry| Op::MarkDone(entry.op_id)));
-    let committed = drive.commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
+    let committed = drive.commits().commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
     // A device that got no answer repeats its request while this one may still run. If that has applied the
     // first entry since, this commit did nothing, and the other entries may not be applied yet.
     if entries.len() > 1 && committed.changes.is_empty() { Err(partly_done()) } else { Ok(()) }
@@ -240,7 +240,7 @@ fn commit(
 fn held_among(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HeldSource>> {
     let mut sources = Vec::new();
     for file in files {
-        let held = drive.held_in(file)?;
+        let held = drive.held().newest_in(file)?;
         sources.extend(held.map(|HeldContent { holders, .. }| HeldSource { file, holders }));
     }
     Ok(sources)
@@ -260,7 +260,7 @@ impl AllowedReferences<'_> {
         let changed = if let OutboxStep::Content { node, .. } = step { vec![*node] } else { Vec::new() };
         let changed = held_among(drive, changed)?;
         let sources = || changed.iter().chain(sources);
-        let _hold = drive.hold();
+        let _hold = drive.commits().hold();
         let find = |ids: &[ChunkId]| -> Result<HashSet<ChunkId>> {
             let mut found = HashSet::new();
             for source in sources() {
@@ -276,7 +276,7 @@ impl AllowedReferences<'_> {
         if !contents.lacks().is_empty() {
             return Ok(());
         }
-        drive.hold_made(head, || Ok(sources().flat_map(|source| &source.holders).cloned().collect()))
+        drive.held().hold_made(head, || Ok(sources().flat_map(|source| &source.holders).cloned().collect()))
     }
 }
 

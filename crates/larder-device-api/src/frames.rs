@@ -165,7 +165,7 @@ impl Progress {
         let FrameChunk { id, is_held, .. } = self.frames.chunks[self.at];
         if !is_held {
             into.push_back(ABSENT);
-        } else if let Some(body) = self.frames.drive.try_chunk_once(&id) {
+        } else if let Some(body) = self.frames.drive.contents().try_chunk_once(&id) {
             add(into, body);
         } else {
             return false;
@@ -178,7 +178,7 @@ impl Progress {
     /// missing.
     fn fetch(&self) -> Option<Arrival> {
         let Frames { drive, chunks, .. } = &self.frames;
-        if !drive.has_held() {
+        if !drive.held().any() {
             return None;
         }
         let rest = &chunks[self.at..];
@@ -188,14 +188,15 @@ impl Progress {
         let (next, soon) = held.split_at(held.len().min(FETCHED));
         let (sender, receiver) = oneshot::channel();
         // Sending fails only if the client has gone.
-        let is_begun = drive.fetch_missing(node, next, soon, move |outcome| drop(sender.send(outcome)));
+        let is_begun =
+            drive.held().fetch_missing(node, next, soon, move |outcome| drop(sender.send(outcome)));
         is_begun.then_some(receiver)
     }
 
     /// Adds at least one frame, and more until the batch has [`BATCH_BYTES`].
     fn batch(&mut self, into: &mut VecDeque<Bytes>) -> Result<()> {
         let mut bytes = 0;
-        let count_max = if self.frames.drive.has_held() { FETCHED } else { usize::MAX };
+        let count_max = if self.frames.drive.held().any() { FETCHED } else { usize::MAX };
         let end = self.at.saturating_add(count_max);
         while bytes < BATCH_BYTES
             && self.at < end
@@ -203,7 +204,11 @@ impl Progress {
         {
             self.prefetch_next();
             self.at += 1;
-            match if is_held { self.frames.drive.chunk_once(node, &id) } else { Err(Error::not_found("")) } {
+            match if is_held {
+                self.frames.drive.contents().chunk_once(node, &id)
+            } else {
+                Err(Error::not_found(""))
+            } {
                 Ok(body) => {
                     bytes += body.len();
                     add(into, body);

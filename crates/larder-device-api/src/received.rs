@@ -49,9 +49,9 @@ pub(crate) async fn store(
     body: Incoming,
     growth_bytes: u64,
 ) -> Result<Response<Body>, Failure> {
-    if growth_bytes > 0 && service.drive.has_quota() {
+    if growth_bytes > 0 && service.drive.quota().may_limit() {
         let drive = service.drive.clone();
-        service.lane.call::<_, Error>(move || drive.check_room(growth_bytes)).await?;
+        service.lane.call::<_, Error>(move || drive.quota().check_room(growth_bytes)).await?;
     }
     let limit = SENT_MAX_BYTES + SENT_MAX * LENGTH_BYTES;
     let mut body = BodyReader::new(&head.headers, body, answer::BYTES, limit)?;
@@ -142,7 +142,7 @@ impl<'a> ChunkUpload<'a> {
 
 fn put(drive: &Drive, lease: &Lease, batch: &[Vec<u8>]) -> Result<Vec<ChunkId>, Error> {
     let longest = batch.iter().map(Vec::len).max().unwrap_or(0);
-    drive.check_chunk(longest as u64)?;
+    drive.quota().check_chunk(longest as u64)?;
     let store = |body: &Vec<u8>| {
         let id = ChunkId::from_body(body);
         drive.chunks().put(lease, &id, body).map(|_| id)

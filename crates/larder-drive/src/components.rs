@@ -28,7 +28,7 @@ pub struct DriveParts {
 #[derive(Clone, Debug)]
 pub struct DriveSettings {
     /// Retention of replaced and deleted versions, in nanoseconds. See
-    /// [`Drive::keep_history_for`](crate::Drive::keep_history_for).
+    /// [`Retention::keep_history_for`](crate::Retention::keep_history_for).
     pub history_ns: i64,
     /// Capacity of the chunk cache in bytes.
     pub chunk_cache_bytes: usize,

@@ -38,7 +38,7 @@ struct Subscriber {
 
 /// All subscribers, and the number of commits whose notification is still to come.
 #[derive(Clone, Default)]
-pub(crate) struct Subscribers(Arc<RwLock<SubscriberList>>, Arc<AtomicUsize>);
+pub struct Subscribers(Arc<RwLock<SubscriberList>>, Arc<AtomicUsize>);
 
 /// A commit that may already be visible while its notification is still to come.
 pub(crate) struct PendingNotification<'a>(&'a AtomicUsize);
@@ -56,6 +56,13 @@ pub struct Subscription {
 }
 
 impl Subscribers {
+    /// Calls `callback` after each commit, on the committing thread; it must neither block nor call the
+    /// drive. `settle` must return, in bounded time, once earlier notifications have taken effect. Commits
+    /// through other doors than a mount wait for it.
+    pub fn subscribe(&self, callback: Callback, settle: Option<Settle>) -> Subscription {
+        self.add(callback, settle, None)
+    }
+
     pub(crate) fn add(
         &self,
         callback: Callback,
@@ -89,20 +96,26 @@ impl Subscribers {
         PendingNotification(&self.1)
     }
 
-    /// Returns true while a commit may be visible, but its notification was not sent yet.
-    pub(crate) fn has_pending_notification(&self) -> bool {
+    /// Returns true while a commit that did not come through a mount may be visible, but its notification was
+    /// not sent yet.
+    pub fn has_pending_notification(&self) -> bool {
         self.1.load(Ordering::SeqCst) > 0
     }
 
     /// Notifies all subscribers of a commit, unless it changed nothing in the tree.
-    pub(crate) fn notify(&self, event: CommitEvent<'_>) {
+    pub(crate) fn notify_commit(&self, event: CommitEvent<'_>) {
         if !event.changes.is_empty() {
             self.call(event);
         }
     }
 
-    /// Notifies all subscribers that server records changed.
-    pub(crate) fn notify_records(&self) {
+    /// Notifies all subscribers of changes learnt from a server, without waiting for them.
+    pub fn notify(&self, changes: &[CatalogChange]) {
+        self.notify_commit(CommitEvent { door: Door::Api, mount: 0, changes });
+    }
+
+    /// Notifies all subscribers that records changed that a device may wait for.
+    pub fn notify_records(&self) {
         self.call(CommitEvent { door: Door::Api, mount: 0, changes: &[] });
     }
 

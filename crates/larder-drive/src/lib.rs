@@ -5,6 +5,9 @@
 //! live view in [`mount`] also shows unpublished changes of open files and serves one kernel mount. All calls
 //! block, so asynchronous callers run them on a blocking thread.
 //!
+//! A drive hands out services, such as [`Tree`], [`Commits`], [`History`] and [`Quota`]. Each owns its state,
+//! and gets its parts when it is made. None of them refers back to the drive.
+//!
 //! This crate knows neither HTTP nor FUSE: adapters translate for it. It checks locks, privileges and quotas,
 //! but not who may open a project, which `larder-team` decides.
 
@@ -41,26 +44,28 @@ pub use cache::CacheCounts;
 pub use clock::Clock;
 pub use components::{DriveParts, DriveSettings};
 pub use device_rules::{DeviceRules, FilteredCatalog, NodePath, Placements, Subtree};
+pub use drive::changes::Destination;
+pub use drive::commits::Commits;
+pub use drive::content::Contents;
 pub use drive::copy::{Copier, CopyDepth};
-pub use drive::filtered::RulesUpdate;
-pub use drive::hashes::store_hash;
-pub use drive::held::HeldStates;
-pub use drive::local_state::LocalState;
-pub use drive::project_drives::ProjectSettings;
-pub use drive::purge::Purged;
-pub use drive::quota::{NO_QUOTA, QuotaExcess, SeenBy, SharedQuota, UploadSpace};
+pub use drive::favourites::Favourites;
+pub use drive::hashes::{Hashes, store_hash};
+pub use drive::held::{HeldContents, HeldStates};
+pub use drive::purge::{Purged, Retention};
+pub use drive::quota::{NO_QUOTA, Quota, QuotaExcess, SeenBy, SharedQuota, UploadSpace, Usage};
 pub use drive::read::FileReader;
-pub use drive::search::{FoundEntry, FoundPage};
-pub use drive::sorted::{ListStart, SortBy, SortOrder, SortedPage};
-pub use drive::tree::{Destination, retry_on_conflict};
+pub use drive::rules_update::RulesUpdate;
+pub use drive::search::{FoundEntry, FoundPage, Search};
+pub use drive::services::{Drive, ProjectSettings};
+pub use drive::sorted::{ListStart, Listing, SortBy, SortOrder, SortedPage};
+pub use drive::tree::{Tree, retry_on_conflict};
 pub use drive::upload::{FileUpload, Published, SealedUpload, WriteTarget, unchanged, unless_awaited};
-pub use drive::{Drive, Usage};
-pub use events::{CommitEvent, Subscription};
-pub use fetch::{ChunkSource, Fetch, FileResidency, Pinned};
+pub use events::{CommitEvent, Subscribers, Subscription};
+pub use fetch::{ChunkSource, Fetch, FileResidency, LocalState, Pinned};
 pub use files_in_use::{FilesInUse, WriteMark};
 pub use history::{
-    DeletedEntry, DeletedPage, DeletionFilter, FoundDeletion, Moment, PastPage, RestorePoint, Restored,
-    RestoredMany, VersionEntry,
+    DeletedEntry, DeletedPage, DeletionFilter, FoundDeletion, History, Moment, PastPage, RestorePoint,
+    Restored, RestoredMany, VersionEntry,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};

@@ -156,13 +156,13 @@ impl Maintenance {
     pub fn collect(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
         let _guard = self.lock.acquire();
         if accept_clock {
-            self.drive.accept_clock()?;
+            self.drive.retention().accept_clock()?;
         }
         // This check must come before the purge, too: a record that cannot be read may have restored what now
         // seems deleted.
         self.store.check_complete()?;
         let before = self.store.stats()?;
-        let purged = match self.drive.purge_history() {
+        let purged = match self.drive.retention().purge_history() {
             Err(error) if error.kind().is_full() => {
                 tracing::warn!(%error, "history not purged");
                 Purged::default()
@@ -257,7 +257,7 @@ impl Maintenance {
     /// Returns the usage of all projects together, and of the log.
     pub fn stats(&self) -> Result<(Usage, log::Stats)> {
         let Counts { nodes, allocated_bytes } = self.projects.counts()?;
-        let available_bytes = self.drive.free_bytes()?;
+        let available_bytes = self.drive.quota().free_bytes()?;
         Ok((Usage { used_bytes: allocated_bytes, available_bytes, nodes }, self.store.stats()?))
     }
 }

@@ -186,7 +186,7 @@ fn subscribe(view: &View) -> Subscription {
         }
     };
     let note = Box::new(move |event: &CommitEvent<'_>| noting.note(event));
-    view.drive.subscribe(note, Some(Arc::new(settle)))
+    view.drive.subscribers().subscribe(note, Some(Arc::new(settle)))
 }
 
 /// Starts the thread that closes files for which the standby process answered while this one was stopped.

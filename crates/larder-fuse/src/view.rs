@@ -86,7 +86,7 @@ impl View {
     /// Returns true if a part of the drive may be on other machines. On a server, that begins with the first
     /// published file.
     pub(crate) fn may_fetch(&self) -> bool {
-        self.drive.fetches() || self.drive.has_held()
+        self.drive.fetches() || self.drive.held().any()
     }
 
     /// Returns the attributes of `node`, to be sent to the kernel.
@@ -123,7 +123,7 @@ impl View {
     /// Returns true if the kernel may not know the newest change of a node yet.
     pub(crate) fn is_stale(&self, id: NodeId) -> bool {
         // Check the drive first: a commit that it no longer reports has reached `invalidator` by then.
-        self.drive.has_pending_notification() || self.invalidator.is_stale(id)
+        self.drive.subscribers().has_pending_notification() || self.invalidator.is_stale(id)
     }
 
     /// Returns true if a folder was deleted and the kernel may not know that yet. After ESTALE, the kernel

@@ -60,7 +60,7 @@ impl PagesState {
         {
             return is_alive;
         }
-        let is_alive = self.ask(Drive::probe).await.is_some();
+        let is_alive = self.ask(|drive| drive.quota().probe()).await.is_some();
         *probed = Some((Instant::now(), is_alive));
         is_alive
     }
@@ -171,7 +171,7 @@ async fn metrics(
     if let Err(refused) = shown.may_see(client, &headers).await {
         return refused;
     }
-    let usage = shown.ask(Drive::usage).await;
+    let usage = shown.ask(|drive| drive.quota().usage()).await;
     let text = shown.metrics.clone();
     // Some of the numbers of a device are in its index.
     let Ok(text) = tokio::task::spawn_blocking(move || text(usage)).await else {

@@ -275,7 +275,7 @@ impl EvictionTask {
         let may_forget = is_full || protected_set.requested == 0;
         while may_forget && age_ns > 0 && is_short()? && !self.room.has_ended() {
             age_ns = if age_ns > HISTORY_MIN_NS { age_ns / HISTORY_STEP } else { 0 };
-            if self.drive.purge_history_older(age_ns)?.count > 0 {
+            if self.drive.retention().purge_history_older(age_ns)?.count > 0 {
                 gone = self.evict(target, protected_set)?;
             }
         }
@@ -304,14 +304,14 @@ impl EvictionTask {
             return Ok(());
         };
         let Some(changed) = self.changed_since(&protected_set.since)? else {
-            self.drive.notify_records();
+            self.drive.subscribers().notify_records();
             return Ok(());
         };
         for id in placements.pinned(&*self.catalog)? {
             let was_kept = protected_set.in_use.contains(&id) && !changed.contains(&id);
             if !was_kept && !matches!(fetch.pin(id), Ok(Pinned::Here | Pinned::Coming)) {
                 // The pinner checks all files, and fetches missing chunks.
-                self.drive.notify_records();
+                self.drive.subscribers().notify_records();
                 return Ok(());
             }
         }

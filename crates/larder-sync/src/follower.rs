@@ -56,7 +56,7 @@ impl FeedFollower {
         let weak = Arc::downgrade(&drive);
         mirror.set_listener(Box::new(move |changes| {
             if let Some(drive) = weak.upgrade() {
-                drive.notify(changes);
+                drive.subscribers().notify(changes);
             }
         }));
         let random = drive.clone();
@@ -229,7 +229,7 @@ pub fn catch_up(
         match mirror.follow(CHANGES, |ops| commit(ops).map(drop)) {
             Ok(true) => {}
             Ok(false) => {
-                drive.set_server_space(mirror.space());
+                drive.quota().set_server_space(mirror.space());
                 return Ok(());
             }
             Err(error) if error.kind() == ErrorKind::Conflict => {

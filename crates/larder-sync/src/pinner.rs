@@ -187,7 +187,8 @@ impl Pinner {
         let queue = Arc::new(ScanQueue::new());
         let notified = queue.clone();
         let rules = placements.clone();
-        let changes = drive.subscribe(Box::new(move |event| notified.on_event(event, &rules)), None);
+        let changes =
+            drive.subscribers().subscribe(Box::new(move |event| notified.on_event(event, &rules)), None);
         let shared = Arc::new(PinTask { drive, placements, queue });
         let worker = Worker::spawn("larder-pin", &shared, PinTask::run)?;
         Ok(Some(Self { worker, _changes: changes }))
@@ -286,7 +287,7 @@ impl PinTask {
         let listed = NodePath::of_folder(self.drive.catalog(), folder).and_then(|place| {
             let path = place.path();
             if device_rules.rules.may_pin_below(&path) {
-                Ok((self.drive.list(folder, after, PAGE)?, path))
+                Ok((self.drive.tree().list(folder, after, PAGE)?, path))
             } else {
                 Ok((Vec::new(), path))
             }

@@ -39,7 +39,7 @@ impl PathResidency {
                 if node.is_file() {
                     residency.files += 1;
                     // Three files with huge holes can have more than 2^64 bytes.
-                    let here_bytes = drive.residency(&node)?.bytes;
+                    let here_bytes = drive.contents().residency(&node)?.bytes;
                     residency.total_bytes = residency.total_bytes.saturating_add(node.size_bytes());
                     residency.here_bytes = residency.here_bytes.saturating_add(here_bytes);
                 }

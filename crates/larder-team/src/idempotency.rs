@@ -152,7 +152,7 @@ impl Repeats {
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog and of the disk.
     pub fn first_answer(&self, request: &RepeatableRequest) -> Result<FirstAnswer> {
-        let now = self.home.accepted_now();
+        let now = self.home.retention().accepted_now();
         let Some(Versioned { record, .. }) = self.repeat(request)?.filter(|kept| now < kept.record.until)
         else {
             return Ok(FirstAnswer::New);
@@ -179,7 +179,7 @@ impl Repeats {
     ) -> Result<()> {
         let over = match self.repeat(request)? {
             None => Precondition::Absent,
-            Some(kept) if self.home.accepted_now() < kept.record.until => {
+            Some(kept) if self.home.retention().accepted_now() < kept.record.until => {
                 return Err(Error::conflict("the same request was answered meanwhile"));
             }
             // It has ended, and the next sweep removes it.
@@ -205,7 +205,7 @@ impl Repeats {
         retry(|| {
             let kept = self.repeat(request)?;
             let over = kept.as_ref().map_or(Precondition::Absent, |kept| Precondition::Version(kept.version));
-            let now = self.home.accepted_now();
+            let now = self.home.retention().accepted_now();
             if let Some(Versioned { record, .. }) = kept.filter(|kept| now < kept.record.until) {
                 let begun = request.sealer.open(BEGUN, &record.answer);
                 let begun = begun.filter(|_| record.body == request.body);

@@ -331,7 +331,7 @@ impl Members {
     pub(crate) fn end_writer(&self, project: ProjectNumber, user: &str) -> Result<()> {
         let drive = self.drives.open(project)?;
         drive.locks().end_locks_of(user)?;
-        drive.forget_favourites(user)
+        drive.favourites().forget(user)
     }
 }
 

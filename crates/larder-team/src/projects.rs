@@ -310,7 +310,7 @@ impl Projects {
     }
 
     fn describe(&self, by: &Caller, mut project: Versioned<Project>) -> Result<ListedProject> {
-        let now = self.home.accepted_now();
+        let now = self.home.retention().accepted_now();
         let former = project.record.former_history;
         project.record.former_history = former.filter(|former| now < former.until);
         let number = project.record.number;
@@ -348,14 +348,15 @@ impl Projects {
         } else {
             let projects = self.access.visible_projects(by)?;
             // One that cannot be read must not keep the user from the others.
-            for usage in
-                projects.iter().filter_map(|project| self.drives.open(project.number).ok()?.usage().ok())
+            for usage in projects
+                .iter()
+                .filter_map(|project| self.drives.open(project.number).ok()?.quota().usage().ok())
             {
                 used_bytes = used_bytes.saturating_add(usage.used_bytes);
                 left_bytes = left_bytes.saturating_add(usage.available_bytes);
             }
         }
-        Ok(QuotaSpace { used_bytes, available_bytes: left_bytes.min(self.home.free_bytes()?) })
+        Ok(QuotaSpace { used_bytes, available_bytes: left_bytes.min(self.home.quota().free_bytes()?) })
     }
 }
 

@@ -94,7 +94,7 @@ impl Tokens {
         let NewToken { name, kind, scopes, only, expires, replaces } = new;
         check_name(&name)?;
         let made = self.clock.now();
-        if expires.is_some_and(|end| end <= self.home.accepted_now()) {
+        if expires.is_some_and(|end| end <= self.home.retention().accepted_now()) {
             return Err(Error::invalid("expires: expected a time in the future"));
         }
         let user = &by.user;

@@ -125,7 +125,7 @@ pub fn send_events(
     opened.drive.resolve(top)?;
     let subscriber = listener.clone();
     let enqueue = move |event: &larder_drive::CommitEvent<'_>| subscriber.enqueue(event.door, event.changes);
-    let _subscription = opened.drive.subscribe(Box::new(enqueue), None);
+    let _subscription = opened.drive.subscribers().subscribe(Box::new(enqueue), None);
     let mut going = ReportedState::read(opened, top);
     // The subscription is active, so no later change is missed.
     if !send(DriveEvent::Ready) {

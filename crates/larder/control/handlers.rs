@@ -172,7 +172,7 @@ impl Operator {
 
     fn metrics(&self) -> Result<String> {
         let metrics = &self.daemon.as_ref().ok_or_else(|| needs_server("there are no metrics"))?.metrics;
-        Ok(metrics.text(self.drive().usage_seen_by(SeenBy::Payer).ok()))
+        Ok(metrics.text(self.drive().quota().usage_seen_by(SeenBy::Payer).ok()))
     }
 
     fn rules(&self, device: Option<&str>, change: Option<RulesChange>) -> Result<RulesAnswer> {

@@ -174,7 +174,7 @@ fn check_readable(
     let is_allowed = match request {
         ControlRequest::Restore { path, version, at_ns, .. } => {
             let path = DrivePath::parse(path.clone())?;
-            let state = drive.state_to_restore(&path, chosen(*version, *at_ns))?;
+            let state = drive.history().state_to_restore(&path, chosen(*version, *at_ns))?;
             let is_as_of_time = at_ns.is_some();
             // Otherwise, the user could give the path another history in the meantime.
             *version = Some(state.number);
@@ -187,7 +187,7 @@ fn check_readable(
             }
         }
         ControlRequest::Deleted { path, .. } if !is_there => {
-            let states = drive.versions(&DrivePath::parse(path.clone())?)?;
+            let states = drive.history().versions(&DrivePath::parse(path.clone())?)?;
             states.iter().all(|state| may_read(&state.node))
         }
         _ => true,
@@ -201,7 +201,7 @@ fn check_readable(
 /// Lists the versions of a path that `may_read` allows.
 ///
 /// # Errors
-/// Returns the errors of [`Drive::versions`]; `Invalid` for more than 64 MiB of present paths.
+/// Returns the errors of `History::versions`; `Invalid` for more than 64 MiB of present paths.
 pub fn versions(
     drive: &Drive,
     path: &DrivePath,
@@ -210,12 +210,12 @@ pub fn versions(
     let mut paths: HashMap<NodeId, Option<String>> = HashMap::new();
     let mut left_bytes = PATHS_MAX_BYTES;
     let mut listed = Vec::new();
-    for state in drive.versions(path)?.into_iter().filter(|state| may_read(&state.node)) {
-        let now_at = || drive.moved_to(&state, path).map(|now| now.to_string());
+    for state in drive.history().versions(path)?.into_iter().filter(|state| may_read(&state.node)) {
+        let now_at = || drive.history().moved_to(&state, path).map(|now| now.to_string());
         let now_at = paths.entry(state.node.id).or_insert_with(now_at).clone();
         let rest = left_bytes.checked_sub(now_at.as_ref().map_or(0, String::len));
         left_bytes = rest.ok_or_else(|| Error::invalid("the versions have too many long paths to list"))?;
-        let by = drive.author_at(state.since)?;
+        let by = drive.history().author_at(state.since)?;
         listed.push(VersionAnswer { by, now_at, ..version(&state) });
     }
     Ok(listed)
@@ -233,14 +233,14 @@ pub fn chosen(number: Option<u64>, at_ns: Option<i64>) -> RestorePoint {
 /// Restores a version.
 ///
 /// # Errors
-/// Returns the errors of [`Drive::restore`].
+/// Returns the errors of `History::restore`.
 pub fn restore(
     drive: &Drive,
     path: &DrivePath,
     which: RestorePoint,
     to: Option<&DrivePath>,
 ) -> Result<RestoreAnswer> {
-    let restored = drive.restore(&actor::server(), path, which, to)?;
+    let restored = drive.history().restore(&actor::server(), path, which, to)?;
     Ok(RestoreAnswer {
         node: NodeAnswer::from_node(&restored.node),
         path: restored.path.to_string(),
@@ -253,11 +253,11 @@ pub fn restore(
 /// Lists a page of the entries that were deleted from a folder.
 ///
 /// # Errors
-/// `Invalid` for a `limit` out of bounds or a malformed cursor in `after`; errors of [`Drive::deleted_in`].
+/// `Invalid` for a `limit` out of bounds or a malformed cursor in `after`; errors of `History::deleted_in`.
 pub fn deleted(drive: &Drive, path: &DrivePath, after: Option<&str>, limit: usize) -> Result<DeletedAnswer> {
     page::check_limit(limit)?;
     let after = after.map(read_place).transpose()?;
-    let found = drive.deleted_in(path, after.as_ref(), limit)?;
+    let found = drive.history().deleted_in(path, after.as_ref(), limit)?;
     Ok(DeletedAnswer {
         path: path.to_string(),
         deleted: found.entries.iter().map(|entry| gone(drive, entry)).collect::<Result<_>>()?,
@@ -276,7 +276,7 @@ pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
         return Err(Error::invalid(what).advise("run this on the machine of the server"));
     }
     let Some(path) = path else { return opened.team()?.drives().purge_deleted(&actor::server()) };
-    match opened.drive.purge_deleted_in(&actor::server(), path)? {
+    match opened.drive.history().purge_deleted_in(&actor::server(), path)? {
         0 => Err(Error::not_found(format!("nothing was deleted at {path}"))
             .advise("`larder deleted FOLDER` lists what was deleted there")),
         count => Ok(count),
@@ -286,7 +286,7 @@ pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
 fn gone(drive: &Drive, entry: &DeletedEntry) -> Result<GoneAnswer> {
     let name = entry.gone.name.to_string();
     let deleted = rfc3339(entry.gone.at);
-    let by = drive.author_at(entry.gone.at)?;
+    let by = drive.history().author_at(entry.gone.at)?;
     Ok(GoneAnswer { node: NodeAnswer::from_node(&entry.node), name, deleted, by })
 }
 

@@ -113,7 +113,7 @@ impl Describer<'_> {
             LocalState::Pending => None,
             _ => return Ok(None),
         };
-        let hash = match drive.content_hash(head)? {
+        let hash = match drive.hashes().get(head)? {
             None if self.reads => Some(read_hash(drive, node)?),
             known => known.map(|hash| hash.to_string()),
         };
@@ -155,7 +155,7 @@ fn folders_to(drive: &Drive, top: OpenFolder, after: Option<&DrivePath>) -> Vec<
 fn next_file(drive: &Drive, folders: &mut Vec<OpenFolder>) -> Result<Option<(DrivePath, Node)>> {
     while let Some(folder) = folders.last_mut() {
         if folder.entries.as_slice().is_empty() {
-            let entries = match drive.list(folder.id, folder.last.as_ref(), ENTRIES) {
+            let entries = match drive.tree().list(folder.id, folder.last.as_ref(), ENTRIES) {
                 // The folder was removed meanwhile.
                 Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
                 entries => entries?,

@@ -209,7 +209,7 @@ pub struct BrokenLock {
 impl Operator {
     /// Returns the state of the drive.
     pub fn status(&self) -> Result<StatusAnswer> {
-        let usage = self.drive().usage_seen_by(SeenBy::Payer)?;
+        let usage = self.drive().quota().usage_seen_by(SeenBy::Payer)?;
         let daemon = self.daemon();
         let tls = daemon.and_then(|daemon| daemon.tls.as_ref());
         let certificate_end = tls.and_then(|tls| tls.validity()).map(|validity| validity.end);
@@ -223,7 +223,7 @@ impl Operator {
             hidden: daemon.and_then(|daemon| daemon.mounts.hidden()),
             data: self.opened().data().to_owned(),
             used_bytes: usage.used_bytes,
-            with_deleted: self.drive().counts_deleted(),
+            with_deleted: self.drive().quota().counts_deleted(),
             available_bytes: usage.available_bytes,
             nodes: usage.nodes,
             server: self.opened().sync().map(|sync| ServerAnswer {
@@ -313,7 +313,7 @@ impl Operator {
             shared: lock.shared,
             until: rfc3339(lock.expires),
         });
-        let here = drive.residency(&node)?;
+        let here = drive.contents().residency(&node)?;
         let state = match drive.local_state(&node)?.0 {
             LocalState::NotStored => NOT_STORED,
             LocalState::OnlineOnly => "Online-only",
@@ -335,7 +335,7 @@ impl Operator {
             versions: if path.is_root() {
                 1
             } else {
-                drive.versions(path)?.last().map_or(0, |last| last.number)
+                drive.history().versions(path)?.last().map_or(0, |last| last.number)
             },
             locks: locks.collect(),
             transfers: fetches::transfers(drive, node.id)?,

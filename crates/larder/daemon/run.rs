@@ -260,7 +260,8 @@ async fn watchdog(period: Duration, operator: Arc<Operator>) {
         ticks.tick().await;
         let operator = operator.clone();
         // If the store hangs, no notification is sent, and systemd restarts the service.
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || operator.opened().drive.probe()).await {
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || operator.opened().drive.quota().probe()).await
+        {
             sd_notify::notify("WATCHDOG=1");
         }
     }

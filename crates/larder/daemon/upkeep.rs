@@ -87,7 +87,7 @@ async fn sweep_hourly(operator: Arc<Operator>) {
         hours.tick().await;
         let sweep = |opened: &OpenDrive| {
             // The network may have set the clock since the boot. A later restart accepts that only from here.
-            let noted = opened.drive.note_time();
+            let noted = opened.drive.retention().note_time();
             opened.team()?.sweep().and(noted).map(|()| false)
         };
         sweep_part(&operator, sweep).await;
@@ -116,7 +116,8 @@ async fn hash_slowly(operator: Arc<Operator>, mut traffic: Traffic) {
     loop {
         let operator = operator.clone();
         let started = Instant::now();
-        let can_wait = tokio::task::spawn_blocking(move || operator.opened().drive.hash_contents()).await;
+        let can_wait =
+            tokio::task::spawn_blocking(move || operator.opened().drive.hashes().compute_some()).await;
         let waits = traffic.is_heavy() || can_wait.unwrap_or(true);
         let pause = if waits { LOOK_PERIOD } else { started.elapsed() * PAUSE_SHARE };
         tokio::time::sleep(pause).await;

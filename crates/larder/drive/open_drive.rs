@@ -107,7 +107,7 @@ impl OpenDrive {
             }
         };
         let drive = maintenance.drive.clone();
-        if let Err(error) = drive.note_time() {
+        if let Err(error) = drive.retention().note_time() {
             tracing::debug!(%error, "start time not recorded");
         }
         let settings = settings.clone();
@@ -181,7 +181,7 @@ impl OpenDrive {
             return self.maintenance.collect(accept_clock, progress);
         }
         if accept_clock {
-            self.drive.accept_clock()?;
+            self.drive.retention().accept_clock()?;
         }
         // A record that cannot be read may have restored what now seems deleted.
         self.store.check_complete()?;

@@ -46,7 +46,7 @@ impl Metrics {
         register_http(&mut registry, self.http.as_ref());
         if self.http.is_some() {
             let help = "Entries of large folders that are in order by size and time";
-            gauge(&mut registry, "sorted_entries", help, self.opened.drive.sorted_entries() as u64);
+            gauge(&mut registry, "sorted_entries", help, self.opened.drive.listing().sorted_entries() as u64);
         }
         if let Some(validity) = self.tls.as_ref().and_then(|tls| tls.validity()) {
             let help = "When the certificate of the server ends, in seconds since 1970";
@@ -70,7 +70,7 @@ impl Metrics {
             gauge(registry, "available_bytes", "Free space for files", usage.available_bytes);
             gauge(registry, "nodes", "Files, folders and links, with deleted ones", usage.nodes);
         }
-        let cache = self.opened.drive.cache_counts();
+        let cache = self.opened.drive.contents().cache_counts();
         counter(registry, "chunk_cache_hits", "Chunks that were read from memory", cache.hits);
         counter(registry, "chunk_cache_misses", "Chunks that were not in memory", cache.misses);
         let syncs = self.opened.store.sync_stats();

@@ -53,8 +53,10 @@ impl News {
                 counter.send_modify(|count| *count += 1);
             }
         };
-        let _subscriptions =
-            [drive.subscribe(Box::new(count_commit), None), home.subscribe(Box::new(count_records), None)];
+        let _subscriptions = [
+            drive.subscribers().subscribe(Box::new(count_commit), None),
+            home.subscribers().subscribe(Box::new(count_records), None),
+        ];
         Self { commits, feed_end: Mutex::default(), _subscriptions }
     }
 

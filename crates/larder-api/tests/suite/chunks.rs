@@ -175,7 +175,7 @@ fn chunks_in_the_history_can_be_read() {
     );
     world.get(&ann, &format!("/nodes/{}", new.id)).is_problem(404, "not-found");
     world.clock.advance(40 * 24 * 3_600_000_000_000);
-    world.drive.purge_history().expect("the history is purged");
+    world.drive.retention().purge_history().expect("the history is purged");
     world.chunks(&ann, new.id, &ids).is_problem(404, "not-found");
 }
 
@@ -190,8 +190,8 @@ fn chunks_of_what_was_deleted_for_good_are_not_available() {
     world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("top"), what: Unlink::Tree }]);
     assert_eq!(frames(&world.chunks(&ann, file.id, &ids).body), [Some(b"secret".to_vec())]);
     let root = DrivePath::parse("").expect("the path is valid");
-    let deleted = world.drive.deleted_in(&root, None, 1).expect("the folder is readable").entries;
-    world.drive.purge_deleted(&actor(), &deleted[0].gone).expect("the folder is deleted for good");
+    let deleted = world.drive.history().deleted_in(&root, None, 1).expect("the folder is readable").entries;
+    world.drive.history().purge_deleted(&actor(), &deleted[0].gone).expect("the folder is deleted for good");
     world.chunks(&ann, file.id, &ids).is_problem(404, "not-found");
     for path in [format!("/nodes/{}", file.id), format!("/nodes/{}/entries", inner.id)] {
         world.get(&ann, &path).is_problem(404, "not-found");

@@ -302,7 +302,7 @@ fn new_nodes_need_an_id_from_a_granted_range() {
     // A device may recreate nodes that the server no longer remembers.
     world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("known"), what: Unlink::Tree }]);
     world.clock.advance(40 * 24 * 3_600_000_000_000);
-    world.drive.purge_history().expect("the history is purged");
+    world.drive.retention().purge_history().expect("the history is purged");
     for (op, id) in [(3, FIRST), (4, known)] {
         done(&world, &ed, &[entry(op, vec![folder(id, spot(NodeId::ROOT, &format!("new{op}")))])]);
     }

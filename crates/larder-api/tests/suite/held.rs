@@ -387,7 +387,7 @@ fn what_users_send_stays_at_the_server() {
     let world = World::new();
     let owner = Owner::new(&world, KeepHeld::Cache);
     let keep = |file: &Node| {
-        let held = world.drive.held_content(file).expect("the catalog answers").expect("the record exists");
+        let held = world.drive.held().content(file).expect("the catalog answers").expect("the record exists");
         assert!(held.is_committed);
         held.keep
     };

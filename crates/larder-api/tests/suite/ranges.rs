@@ -140,7 +140,7 @@ fn a_server_restored_from_an_old_backup_repeats_no_range() {
     // The backup is 40 days old, and no uptime shows that: known time does not follow the clock.
     let days = 40 * 24 * 3600;
     world.clock.jump(days * 1_000_000_000);
-    assert!(world.drive.known_now() < world.drive.now(), "the clock is not accepted");
+    assert!(world.drive.retention().known_now() < world.drive.now(), "the clock is not accepted");
     let present = days as u64 / 64;
     assert!(is_taken(&world, &device, present - 10), "another device got this range after the backup");
     assert_eq!([range_of(&world, &device), range_of(&world, &world.device("ed"))], [present, present + 1]);

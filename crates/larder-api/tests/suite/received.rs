@@ -5,7 +5,6 @@ use crate::support::{Answer, World, joined, random};
 use larder_core::ChunkId;
 use larder_protocol::{ASKED_MAX, SENT_MAX, SENT_MAX_BYTES};
 use larder_store::faulty::StoreCall;
-use std::sync::atomic::Ordering;
 
 const BYTES: &str = "application/octet-stream";
 
@@ -101,7 +100,7 @@ fn a_full_disk_is_reported() {
 fn a_quota_refuses_chunks_that_no_file_can_have() {
     let world = World::new();
     let ann = world.device("ann");
-    world.drive.quota().store(1000, Ordering::Relaxed);
+    world.drive.quota().set(1000);
     let body = random(1001);
     let ids = [ChunkId::from_body(&body)];
     sent(&world, &ann, &framed([&body[..]])).is_problem(507, "quota-exceeded");

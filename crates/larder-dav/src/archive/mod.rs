@@ -68,7 +68,7 @@ pub(crate) async fn answer(
     // All that it needs at once: a request that waited for more could block others.
     let mut room = call.lane.room(PLAN_BYTES + ANSWER_BYTES).await?;
     let drive = call.service.drive.clone();
-    let pin = drive.hold();
+    let pin = drive.commits().hold();
     let sums = call.service.settings.sums.clone();
     let same = call.clone();
     let folder = folder.clone();

@@ -33,7 +33,7 @@ pub(crate) async fn content(call: &Arc<DavCall>) -> Result<Response<Body>, Failu
     let same = call.clone();
     let find = move || {
         let (path, state) = asked(&same).ok_or_else(|| Error::not_found("no file was named"))?;
-        let node = same.service.drive.state_to_restore(&path, state)?.node;
+        let node = same.service.drive.history().state_to_restore(&path, state)?.node;
         if !node.is_file() {
             return Err(Failure::from(Error::not_found(format!("{path} was not a file then"))));
         }

@@ -85,13 +85,13 @@ impl HistoryListing {
                     self.service = self.service.clone().about(&ParsedUrl::root(project));
                     responses.turn_to(self.service.clone(), self.service.role(&self.user));
                 }
-                let page = self.service.drive.all_deleted(after.as_ref(), PAGE)?;
+                let page = self.service.drive.history().all_deleted(after.as_ref(), PAGE)?;
                 let next = if page.next.is_some() { project } else { project + 1 };
                 self.source = PageSource::Projects { project: next, after: page.next };
                 page.entries.into_iter().try_for_each(|entry| self.add(entry.node, entry.gone.at))?;
             }
             PageSource::Members { folder, after, at } => {
-                let page = self.service.drive.list(folder, after.as_ref(), PAGE)?;
+                let page = self.service.drive.tree().list(folder, after.as_ref(), PAGE)?;
                 self.source = match page.last() {
                     Some(last) => PageSource::Members { folder, after: Some(last.name.clone()), at },
                     None => PageSource::Earlier { folder, after: None },
@@ -99,7 +99,7 @@ impl HistoryListing {
                 page.into_iter().try_for_each(|entry| self.add(entry.node, at))?;
             }
             PageSource::Earlier { folder, after } => {
-                let page = self.service.drive.deleted_from(folder, after.as_ref(), PAGE)?;
+                let page = self.service.drive.history().deleted_from(folder, after.as_ref(), PAGE)?;
                 if page.next.is_some() {
                     self.source = PageSource::Earlier { folder, after: page.next };
                 }

@@ -22,7 +22,7 @@ pub(super) fn find(drive: &Drive, id: NodeId) -> Result<(Node, Deleted)> {
     let mut top = node.clone();
     for _ in 0..=DEPTH_MAX {
         if top.nlink == 0 {
-            return Ok((node, drive.deletion_of(top.id)?));
+            return Ok((node, drive.history().deletion_of(top.id)?));
         }
         if top.id == NodeId::ROOT {
             break;
@@ -50,7 +50,7 @@ pub(super) fn restore(call: &DavCall, id: NodeId) -> Result<(), Failure> {
     let actor = call.actor();
     let mut to = None;
     for number in 2..=NAMES_MAX {
-        match drive.undelete(&actor, &gone, to.as_ref()) {
+        match drive.history().undelete(&actor, &gone, to.as_ref()) {
             Err(error) if error.kind() == ErrorKind::Exists => {
                 let name = gone.name.labelled(&number.to_string())?;
                 to = Some(drive.path_of(gone.parent)?.join(name));
@@ -67,7 +67,7 @@ pub(super) fn purge(call: &DavCall, id: NodeId) -> Result<(), Failure> {
         return Err(only_owners());
     }
     let drive = &call.service.drive;
-    Ok(drive.purge_deleted(&call.actor(), &own_deletion(drive, id)?)?)
+    Ok(drive.history().purge_deleted(&call.actor(), &own_deletion(drive, id)?)?)
 }
 
 /// Deletes all deleted files for good, in the projects where the user may do that.
@@ -83,7 +83,7 @@ pub(super) fn purge_all(call: &DavCall) -> Result<(), Failure> {
         loop {
             // Many pages take long, and the user may lose access meanwhile.
             call.lane.check_account()?;
-            after = service.drive.purge_all_deleted(&call.actor(), after.as_ref())?;
+            after = service.drive.history().purge_all_deleted(&call.actor(), after.as_ref())?;
             if after.is_none() {
                 break;
             }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// Returns the path of a file, and its earlier versions by their seconds.
 fn all(drive: &Drive, file: NodeId) -> Result<(DrivePath, BTreeMap<i64, VersionEntry>)> {
     let path = drive.path_of(file)?;
-    let mut versions = drive.versions(&path)?;
+    let mut versions = drive.history().versions(&path)?;
     versions.retain(|version| version.until.is_some() && version.node.is_file());
     // They are sorted by their ends, so the newest replaces the others.
     let versions = versions.into_iter().map(|version| (version.node.mtime.secs(), version)).collect();
@@ -43,6 +43,6 @@ pub(super) fn find(drive: &Drive, file: NodeId, second: i64) -> Result<(DrivePat
 pub(super) fn restore(call: &DavCall, file: NodeId, second: i64) -> Result<(), Failure> {
     let drive = &call.service.drive;
     let (path, version) = find(drive, file, second)?;
-    drive.restore(&call.actor(), &path, RestorePoint::Version(version.number), None)?;
+    drive.history().restore(&call.actor(), &path, RestorePoint::Version(version.number), None)?;
     Ok(())
 }

@@ -159,12 +159,12 @@ async fn send(
     let drive = &call.service.drive;
     if len <= INLINE_BYTES
         && len == node.size_bytes()
-        && let Some(bytes) = drive.try_content(node)
+        && let Some(bytes) = drive.contents().try_content(node)
     {
         *response.body_mut() = Body::whole(bytes);
         return Ok(());
     }
-    if call.service.drive.has_held() {
+    if call.service.drive.held().any() {
         Box::pin(check_reachable(call, node)).await?;
     }
     let reader = drive.reader(node)?;
@@ -185,7 +185,7 @@ async fn send(
 async fn check_reachable(call: &DavCall, node: &Node) -> Result<(), Failure> {
     let drive = call.service.drive.clone();
     let node = node.clone();
-    call.lane.call(move || Ok::<_, Failure>(drive.check_reachable(&node)?)).await
+    call.lane.call(move || Ok::<_, Failure>(drive.held().check_reachable(&node)?)).await
 }
 
 /// Waits for the first bytes of a file. If all devices that have them leave or are paused meanwhile, the
@@ -195,7 +195,7 @@ async fn while_reachable(
     node: &Node,
     mut body: Pin<Box<impl Future<Output = Result<Body, Failure>>>>,
 ) -> Result<Body, Failure> {
-    if !call.service.drive.has_held() {
+    if !call.service.drive.held().any() {
         return body.await;
     }
     loop {
@@ -265,7 +265,7 @@ async fn send_parts(
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, value(format!("multipart/byteranges; boundary={boundary}"))?);
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(len));
-    if call.service.drive.has_held() {
+    if call.service.drive.held().any() {
         Box::pin(check_reachable(call, node)).await?;
     }
     let reader = call.service.drive.reader(node)?;

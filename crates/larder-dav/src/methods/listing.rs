@@ -107,9 +107,9 @@ pub(crate) fn place_of(
     file: &Node,
     audience: Audience,
 ) -> Result<String> {
-    let held = drive.held_content(file)?;
+    let held = drive.held().content(file)?;
     let Some(head) = file.head().filter(|_| held.is_some()) else { return Ok(String::new()) };
-    let place = match states.get(drive, head)? {
+    let place = match states.get(drive.chunks(), head)? {
         LocalState::OnlineOnly => "Online-only",
         LocalState::Partial => "Partly at the server",
         _ if audience != Audience::Members => "",

@@ -214,7 +214,7 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
     }
     if let Some(on) = favourite {
         // Called once: it compares the mark with the stored one, and may read a thousand others.
-        ops.extend(drive.favourite_ops(&call.user.name, node.id, on)?);
+        ops.extend(drive.favourites().ops(&call.user.name, node.id, on)?);
     }
     let old: usize = there.values().filter_map(|lens| lens.0).sum();
     let new: usize = there.values().filter_map(|lens| lens.1).sum();

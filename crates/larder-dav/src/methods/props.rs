@@ -294,10 +294,10 @@ impl ContentPlaces {
         file: &Node,
         out: &mut XmlWriter,
     ) -> Result<()> {
-        let held = drive.held_content(file)?;
+        let held = drive.held().content(file)?;
         if live == LiveProp::Residency {
             let state = match file.head().filter(|_| held.is_some()) {
-                Some(head) => self.states.get(drive, head)?,
+                Some(head) => self.states.get(drive.chunks(), head)?,
                 None => LocalState::Available,
             };
             out.element(live.tag(), state.word());
@@ -310,7 +310,7 @@ impl ContentPlaces {
             let name = match self.device_names.entry(device) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(place) => {
-                    let name = drive.device_name(place.key())?;
+                    let name = drive.held().device_name(place.key())?;
                     place.insert(name)
                 }
             };

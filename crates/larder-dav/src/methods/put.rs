@@ -144,9 +144,9 @@ async fn store(
     let plan = call.read(move |call| plan(call, declared, part)).await?;
     let drive = call.service.drive.clone();
     let growth_bytes = plan.growth_bytes();
-    if growth_bytes > 0 && drive.has_quota() {
+    if growth_bytes > 0 && drive.quota().may_limit() {
         let drive = drive.clone();
-        call.lane.call::<_, Error>(move || drive.check_room(growth_bytes)).await?;
+        call.lane.call::<_, Error>(move || drive.quota().check_room(growth_bytes)).await?;
     }
     let sum = call.text("oc-checksum")?.and_then(ChecksumVerifier::parse);
     let replaced_bytes = plan.old.as_ref().map_or(0, Node::size_bytes);
@@ -177,10 +177,10 @@ pub(crate) async fn receive_new(
     let drive = &call.service.drive;
     let len_bytes = body.size_hint().exact();
     if let Some(len_bytes) = len_bytes
-        && drive.has_quota()
+        && drive.quota().may_limit()
     {
         let drive = drive.clone();
-        call.lane.call::<_, Error>(move || drive.check_room(len_bytes)).await?;
+        call.lane.call::<_, Error>(move || drive.quota().check_room(len_bytes)).await?;
     }
     receive(&call.lane, body, UploadState::new(call), 0).await
 }
@@ -302,7 +302,7 @@ impl UploadState {
     /// Begins an empty file.
     fn new(call: &DavCall) -> Self {
         let drive = &call.service.drive;
-        let space = drive.upload_space(&call.user.name);
+        let space = drive.quota().upload_space(&call.user.name);
         Self { upload: drive.upload(), sum: None, received: 0, replaced_bytes: 0, space }
     }
 

@@ -282,7 +282,7 @@ impl Responses {
                 let user = self.locks.user();
                 // The list of projects shows the properties of the root of one of them.
                 let is_marked =
-                    entry.list.is_none() && self.service.drive.is_favourite(user, entry.node.id)?;
+                    entry.list.is_none() && self.service.drive.favourites().has(user, entry.node.id)?;
                 self.found(entry);
                 self.out.element(live.tag(), if is_marked { "1" } else { "0" });
                 Ok(true)
@@ -308,7 +308,7 @@ impl Responses {
                 if live.is_quota() && entry.has_quota && entry.node.is_folder() && self.usage.is_none() {
                     let project = self.service.settings.projects.get(self.service.project);
                     let seen_by = project.map_or(SeenBy::Member, |project| project.seen_by);
-                    self.usage = Some(self.service.drive.usage_seen_by(seen_by)?);
+                    self.usage = Some(self.service.drive.quota().usage_seen_by(seen_by)?);
                 }
                 let usage = self.usage.filter(|_| entry.has_quota);
                 let values = Values { service: &self.service, usage, may_write: entry.may_write };

@@ -75,8 +75,8 @@ pub(crate) async fn answer(
 /// Returns true if a request for a thumbnail of this size may read the file. Lists ask for small ones, and
 /// must not make devices send all files of a folder. One for a whole page means that someone looks at it.
 fn is_for(drive: &Arc<Drive>, file: &Node, edge: Edge) -> Result<bool> {
-    let Some(head) = file.head().filter(|_| edge < Edge::Page && drive.has_held()) else { return Ok(true) };
-    Ok(HeldStates::default().get(drive, head)? == LocalState::Available)
+    let Some(head) = file.head().filter(|_| edge < Edge::Page && drive.held().any()) else { return Ok(true) };
+    Ok(HeldStates::default().get(drive.chunks(), head)? == LocalState::Available)
 }
 
 fn digest(file: &Node) -> [u8; 16] {

@@ -231,7 +231,7 @@ fn a_lock_holds_even_if_its_new_file_was_deleted() {
             std::thread::spawn(delete).join().expect("no panic").expect("the file is removed");
         }
     };
-    let subscription = server.drive.subscribe(Box::new(delete), None);
+    let subscription = server.drive.subscribers().subscribe(Box::new(delete), None);
     let locked = server.send("LOCK", "/dav/home/new", &[], LOCKINFO);
     drop(subscription);
     assert_eq!((locked.status, server.get("/dav/home/new").status), (201, 200), "{}", locked.text());

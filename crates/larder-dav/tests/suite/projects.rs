@@ -37,7 +37,7 @@ impl World {
             random: noise,
         };
         let home = Drive::open(parts(ProjectNumber::HOME), Default::default()).expect("the drive opens");
-        let settings = ProjectSettings { history_ns: home.history_ns(), shared_quota: None };
+        let settings = ProjectSettings { history_ns: home.retention().history_ns(), shared_quota: None };
         let work = home.beside(parts(ProjectNumber(1)), settings).expect("the drive opens");
         let shown = |name: &str, drive: &Arc<Drive>, role| {
             let name = Name::new(name).expect("the name is valid");
@@ -186,7 +186,7 @@ fn move_during_changes(world: &World, changes: usize) -> u16 {
             upload.finish(&Actor::new(Door::Dav, 0, 0, "ben"), target).expect("the file is replaced");
         }
     };
-    let _subscription = world.work.subscribe(Box::new(change), None);
+    let _subscription = world.work.subscribers().subscribe(Box::new(change), None);
     let service = world.service.for_nextcloud("/files/ann".to_owned(), "");
     let server = Server::answering(service, world.server.drive.clone(), Role::Owner);
     server.status("MOVE", "/files/ann/home/f", &[("Destination", "/files/ann/work/f"), ("Overwrite", "F")])
@@ -206,7 +206,7 @@ fn a_file_that_always_changes_is_not_copied_without_end() {
     assert_eq!(move_during_changes(&world, usize::MAX), 412);
     assert_eq!(world.text("home/f"), "newer");
     assert_eq!(world.server.get("/dav/work/f").status, 404);
-    let deleted = world.work.all_deleted(None, 1000).expect("the deleted files are listed").entries;
+    let deleted = world.work.history().all_deleted(None, 1000).expect("the deleted files are listed").entries;
     assert!((1..=10).contains(&deleted.len()), "{} copies", deleted.len());
 }
 

@@ -5,7 +5,6 @@ use crate::support;
 use crate::support::{Answer, Server};
 use larder_drive::WriteTarget;
 use std::io::{Read, Write};
-use std::sync::atomic::Ordering;
 
 const PATCH: (&str, &str) = ("Content-Type", "application/x-sabredav-partialupdate");
 
@@ -54,7 +53,7 @@ fn entity_tag_and_checksum_belong_to_this_upload() {
             std::thread::spawn(theirs).join().expect("no panic").expect("the change is published");
         }
     };
-    let subscription = server.drive.subscribe(Box::new(replace), None);
+    let subscription = server.drive.subscribers().subscribe(Box::new(replace), None);
     let sum = ("OC-Checksum", "SHA1:8034c43d15bb7ef42e2cc24255217acfc5f4b2f4");
     let answer = server.send("PUT", "/dav/home/f", &[sum], "mine");
     drop(subscription);
@@ -177,7 +176,7 @@ fn only_other_content_disturbs_a_conditional_upload() {
 fn a_full_quota_refuses_before_the_first_byte() {
     let server = Server::start();
     server.put("/dav/home/f", "0123456789");
-    server.drive.quota().store(15, Ordering::Relaxed);
+    server.drive.quota().set(15);
     let first_answer = |path: &str, len: u64| {
         let head = format!(
             "PUT {path} HTTP/1.1\r\nHost: h\r\nContent-Length: {len}\r\nExpect: 100-continue\r\n\
@@ -203,12 +202,12 @@ fn a_full_quota_refuses_before_the_first_byte() {
 #[test]
 fn unfinished_uploads_of_a_sender_share_a_quota() {
     let server = Server::start();
-    server.drive.quota().store(10, Ordering::Relaxed);
-    let mut unfinished = server.drive.upload_space("ann");
+    server.drive.quota().set(10);
+    let mut unfinished = server.drive.quota().upload_space("ann");
     unfinished.grow_to(6).expect("it fits");
     assert_eq!(server.put("/dav/home/f", "12345").status, 507);
     assert_eq!(server.put("/dav/home/f", "1234").status, 201);
-    server.drive.upload_space("another").grow_to(6).expect("no one waits for the uploads of others");
+    server.drive.quota().upload_space("another").grow_to(6).expect("no one waits for the uploads of others");
     drop(unfinished);
     assert_eq!(server.put("/dav/home/f", "123456789").status, 204);
 }

@@ -44,7 +44,7 @@ pub(crate) async fn ways(
     wanted: &WantedChunks,
     query: &Query<'_>,
 ) -> Result<Option<Response<Body>>, Failure> {
-    let unreachable = query.text("direct")?.filter(|_| service.drive.has_held());
+    let unreachable = query.text("direct")?.filter(|_| service.drive.held().any());
     let Some(unreachable) = unreachable else { return Ok(None) };
     let own = service.clone();
     let node = wanted.node;
@@ -54,7 +54,7 @@ pub(crate) async fn ways(
         let mut ways = own.team().holders().direct_ways(&caller, own.number, wanted)?;
         ways.retain(|way| !unreachable.contains(&way.fingerprint));
         if !ways.is_empty() {
-            let _hold = own.drive.hold();
+            let _hold = own.drive.commits().hold();
             let held = own.holdings.held(&own.drive, node, &ids)?;
             // A device sends all chunks that the server has signed, so all of them must belong to the file.
             ways.retain(|_| ids.iter().all(|id| held.contains(id)));

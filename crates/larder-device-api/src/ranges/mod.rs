@@ -32,7 +32,7 @@ const RANGE_S: i64 = 64;
 /// The number of ranges after the last known one whose ids are accepted, too: 36 hours' worth. They may have
 /// been granted ahead of time, and a server restored from a backup has forgotten that.
 const FORGOTTEN_MAX: u32 = 2048;
-/// The most by which the clock may be ahead of `Drive::known_now` and still decide which ranges are granted.
+/// The most by which the clock may be ahead of known time and still decide which ranges are granted.
 /// Known time stays behind after the restore of an old backup. A clock that is wrong by this much skips fewer
 /// ranges than a stretch of skipped ones has, so they are granted in sequence: none is lost.
 const AHEAD_MAX_NS: i64 = 2 * 365 * 24 * 3600 * 1_000_000_000;
@@ -185,7 +185,7 @@ impl Grant {
 
 /// Returns the lowest range that may be granted now.
 fn due_now(drive: &Drive) -> u32 {
-    let known = drive.known_now();
+    let known = drive.retention().known_now();
     let clock = drive.now();
     let is_plausible = (0..=AHEAD_MAX_NS).contains(&clock.0.saturating_sub(known.0));
     due(if is_plausible { clock } else { known })

@@ -1,15 +1,23 @@
 //! Verified chunks and manifest pages: from the cache, the store, or the server that has them.
 
-use crate::Drive;
-use crate::cache::CacheCounts;
-use crate::fetch::{Chunks, Fetch, MissingChunks, PAGE_BYTES, ReadContext};
+use crate::cache::{CacheCounts, Caches};
+use crate::fetch::{self, Chunks, Fetch, FileResidency, MissingChunks, PAGE_BYTES, ReadContext};
+use crate::{HeldContents, Tree};
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ErrorKind, Extent, LazyManifest, Node, NodeId, Result};
+use larder_core::manifest::LocatedExtent;
+use larder_core::{
+    ChunkId, Error, ErrorKind, Extent, Head, LazyManifest, Node, NodeId, PageWalk, Result, chunker,
+};
+use larder_store::ChunkStore;
 use std::collections::HashMap;
 use std::ops::Range;
+use std::sync::{Arc, LazyLock};
 
 /// The most manifest pages that are requested together: 2.5 MiB.
 const PAGES_MAX: usize = 64;
+
+/// The content of holes. Not part of the file of the program, which it would make a mebibyte larger.
+pub(crate) static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; chunker::MAX_BYTES].into());
 
 /// The intended use of a chunk by a reader.
 #[derive(Clone, Copy, Debug)]
@@ -20,13 +28,30 @@ pub(crate) struct ChunkUse {
     pub(crate) keeps: bool,
 }
 
-impl Drive {
+/// Reads the chunks of a project, wherever they are.
+pub struct Contents {
+    pub(super) chunks: Arc<dyn ChunkStore>,
+    /// All projects of a server share them.
+    pub(super) caches: Arc<Caches>,
+    /// Names damaged files.
+    pub(super) tree: Tree,
+    /// On a device, what fetches from its server.
+    pub(super) from_server: Option<Fetch>,
+    pub(super) held: Arc<HeldContents>,
+}
+
+impl Contents {
+    /// Returns what fetches the chunks that are not on this machine; `None` if all of them are.
+    pub(crate) fn fetch(&self) -> Option<&Fetch> {
+        self.from_server.as_ref().or_else(|| self.held.fetch())
+    }
+
     /// Prefetch hint: a reader of `of` will probably need `soon` next.
     pub(crate) fn read_ahead(&self, of: NodeId, soon: Chunks, context: ReadContext) {
-        if !self.fetches() {
-            self.chunks().prefetch(&soon.iter().map(|(id, _)| *id).collect::<Vec<_>>());
+        if self.from_server.is_none() {
+            self.chunks.prefetch(&soon.iter().map(|(id, _)| *id).collect::<Vec<_>>());
         }
-        if let Some(fetch) = self.fetch.get() {
+        if let Some(fetch) = self.fetch() {
             fetch.read_ahead(of, soon, context);
         }
     }
@@ -34,22 +59,19 @@ impl Drive {
     /// Returns a chunk from the cache. All projects of a server share it, so this one has to possess the
     /// chunk.
     fn cached(&self, id: &ChunkId) -> Option<Bytes> {
-        if self.possesses(id) { self.caches.peek(id) } else { None }
+        if self.held.possesses(id) { self.caches.peek(id) } else { None }
     }
 
     /// Returns what fetches a chunk of file `of` that the store cannot return because of `error`.
     fn fetch_after(&self, error: &Error, of: NodeId) -> Option<&Fetch> {
         // The other side may still have a good copy of a chunk that is missing or damaged here.
         let may_be_there = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt);
-        self.fetch.get().filter(|fetch| may_be_there && fetch.may_have(of))
+        self.fetch().filter(|fetch| may_be_there && fetch.may_have(of))
     }
 
     /// Returns a verified chunk of file `of` if it is on this device; `None` if only the server has it.
-    ///
-    /// # Errors
-    /// Returns errors of [`larder_store::ChunkStore::get`].
     pub(crate) fn chunk_here(&self, of: NodeId, id: &ChunkId, usage: ChunkUse) -> Result<Option<Bytes>> {
-        let Some(fetch) = self.fetch.get() else {
+        let Some(fetch) = self.fetch() else {
             let chunk = if usage.keeps { self.chunk(of, id) } else { self.chunk_once(of, id) };
             return chunk.map(Some);
         };
@@ -57,7 +79,7 @@ impl Drive {
             return Ok(Some(body));
         }
         self.caches.count_miss();
-        match self.chunks().get(id) {
+        match self.chunks.get(id) {
             Err(error) if self.fetch_after(&error, of).is_some() => Ok(None),
             Err(error) => Err(error),
             Ok(body) => {
@@ -75,7 +97,7 @@ impl Drive {
     /// Returns errors of [`larder_store::ChunkStore::get`]; `Unavailable` if the chunk has to be fetched and
     /// does not arrive in time.
     pub fn chunk(&self, of: NodeId, id: &ChunkId) -> Result<Bytes> {
-        if self.fetch.get().is_none() {
+        if self.fetch().is_none() {
             return self.caches.chunk(id, || self.body(of, id));
         }
         // Loads are not shared here: a reader should not have to wait for another reader's fetch to fail
@@ -87,7 +109,7 @@ impl Drive {
     /// Returns a chunk that was just fetched, for a caller that uses all of it, or puts it into the cache.
     /// Reading it from the store would take longer, and it may not be there yet.
     fn arrived(&self, id: &ChunkId) -> Option<Bytes> {
-        self.fetch.get()?.arrived(id, usize::MAX)
+        self.fetch()?.arrived(id, usize::MAX)
     }
 
     /// Returns a chunk of file `of` from the store, or else from the server.
@@ -96,7 +118,7 @@ impl Drive {
             return Ok(body);
         }
         self.caches.count_miss();
-        self.chunks().get(id).or_else(|error| match self.fetch_after(&error, of) {
+        self.chunks.get(id).or_else(|error| match self.fetch_after(&error, of) {
             // What another machine sends says nothing about damage here.
             Some(fetch) => fetch.chunk(of, id),
             None => {
@@ -108,7 +130,7 @@ impl Drive {
 
     /// Does the same, but returns `None` instead of waiting.
     fn try_body(&self, id: &ChunkId) -> Option<Bytes> {
-        self.arrived(id).or_else(|| self.chunks().try_get(id).inspect(|_| self.caches.count_miss()))
+        self.arrived(id).or_else(|| self.chunks.try_get(id).inspect(|_| self.caches.count_miss()))
     }
 
     /// Logs the path of a damaged file, because the error names only a chunk.
@@ -116,11 +138,11 @@ impl Drive {
         if error.kind() != ErrorKind::Corrupt {
             return;
         }
-        let path = self.path_of(of).map_or_else(|_| "a deleted file".into(), |path| path.to_string());
+        let path = self.tree.path_of(of).map_or_else(|_| "a deleted file".into(), |path| path.to_string());
         tracing::error!(path, node = %of, %error, "file is damaged; `larder admin scrub` lists all");
     }
 
-    /// Does the same as [`Drive::chunk`], but returns `None` instead of waiting.
+    /// Does the same as [`Contents::chunk`], but returns `None` instead of waiting.
     pub fn try_chunk(&self, id: &ChunkId) -> Option<Bytes> {
         let cached = self.cached(id);
         cached.or_else(|| self.try_body(id).inspect(|body| self.caches.insert(id, body)))
@@ -136,15 +158,12 @@ impl Drive {
         chunk.filter(|chunk| chunk.len() as u64 == head.size_bytes)
     }
 
-    /// Does the same as [`Drive::chunk`] without caching the chunk, for a reader that needs all of it once.
-    ///
-    /// # Errors
-    /// Same as [`Drive::chunk`].
+    /// Does the same as [`Contents::chunk`] without caching it, for a reader that needs all of it once.
     pub fn chunk_once(&self, of: NodeId, id: &ChunkId) -> Result<Bytes> {
         self.cached(id).map_or_else(|| self.body(of, id), Ok)
     }
 
-    /// Does the same as [`Drive::chunk_once`], but returns `None` instead of waiting.
+    /// Does the same as [`Contents::chunk_once`], but returns `None` instead of waiting.
     pub fn try_chunk_once(&self, id: &ChunkId) -> Option<Bytes> {
         self.cached(id).or_else(|| self.try_body(id))
     }
@@ -158,7 +177,7 @@ impl Drive {
     /// requested together.
     ///
     /// # Errors
-    /// Same as [`Drive::chunk`]; `Denied` for an indexer.
+    /// Same as [`Contents::chunk`]; `Denied` for an indexer.
     pub(crate) fn pages(
         &self,
         of: NodeId,
@@ -178,9 +197,68 @@ impl Drive {
                 None => missing.push((id, PAGE_BYTES)),
             }
         }
-        if let Some(fetch) = self.fetch.get().filter(|_| !missing.is_empty()) {
+        if let Some(fetch) = self.fetch().filter(|_| !missing.is_empty()) {
             pages.extend(fetch.wait_for(MissingChunks { context, ..MissingChunks::new(of, missing) })?);
         }
         Ok(pages)
     }
+
+    /// Returns how much of `node` is on this device. Fetches nothing.
+    pub fn residency(&self, node: &Node) -> Result<FileResidency> {
+        let whole = FileResidency { bytes: node.size_bytes(), ranges: u64::from(node.size_bytes() > 0) };
+        match node.head().zip(self.fetch()) {
+            Some((head, fetching)) => fetch::residency_of(&*self.chunks, head, &fetching.unstored()),
+            None => Ok(whole),
+        }
+    }
+
+    /// Calls `visit` with the chunks of a content, page by page, as far as its pages are here.
+    pub fn each_chunk(&self, head: &Head, mut visit: impl FnMut(&[ChunkId]) -> Result<()>) -> Result<()> {
+        let read = |page: &ChunkId| fetch::page_here(&*self.chunks, page);
+        PageWalk::default().visit(head, read, |extents, levels| {
+            if levels == 0 {
+                let ids = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole());
+                visit(&ids.collect::<Vec<ChunkId>>())?;
+            }
+            Ok(true)
+        })
+    }
+
+    /// Returns the manifest of a content, with those pages that are here.
+    ///
+    /// # Errors
+    /// `Corrupt` for an invalid manifest; `Unsupported` for too many chunks.
+    pub fn known_manifest(&self, head: &Head) -> Result<LazyManifest> {
+        let mut manifest = LazyManifest::new(head)?;
+        for _ in 0..head.depth {
+            manifest.expand_pages(&(0..head.size_bytes), |page| fetch::page_here(&*self.chunks, page))?;
+        }
+        Ok(manifest)
+    }
+}
+
+/// Returns the part of one chunk or hole. `body` gets the chunk id, and true if the entire chunk is needed.
+///
+/// # Errors
+/// `Corrupt` if the chunk has another length than its extent; errors of `body`.
+pub(super) fn read_extent(
+    located: LocatedExtent,
+    offset: u64,
+    max_bytes: u64,
+    body: impl Fn(&ChunkId, bool) -> Result<Option<Bytes>>,
+) -> Result<Option<Bytes>> {
+    let skip = offset - located.start;
+    let rest = located.extent.len_bytes - skip;
+    if located.extent.id.is_hole() {
+        let len = rest.min(max_bytes).min(ZEROS.len() as u64) as usize;
+        return Ok(Some(ZEROS.slice(..len)));
+    }
+    let whole = skip == 0 && rest <= max_bytes;
+    let Some(body) = body(&located.extent.id, whole)? else { return Ok(None) };
+    if body.len() as u64 != located.extent.len_bytes {
+        let what = format!("chunk {} differs in length from its extent", located.extent.id);
+        return Err(Error::corrupt(what));
+    }
+    let len = rest.min(max_bytes) as usize;
+    Ok(Some(body.slice(skip as usize..skip as usize + len)))
 }

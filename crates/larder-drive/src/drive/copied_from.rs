@@ -1,16 +1,15 @@
 //! The chunks of a copy from another project of the same server. No content is read or stored: the project
 //! that gets the copy is recorded as one that possesses its chunks.
 
-use super::Drive;
-use crate::FileUpload;
+use crate::{Drive, FileUpload};
 use larder_core::{ChunkId, Extent, Head, Node, NodeId, PageWalk, Result, stop};
-use larder_store::Lease;
 use larder_store::chunks::POSSESSED_MAX;
+use larder_store::{ChunkStore, Lease};
 
 /// The chunks that a copy takes from another project.
 pub(super) struct TakenChunks<'a> {
     from: &'a Drive,
-    to: &'a Drive,
+    to: &'a dyn ChunkStore,
     /// Protects them until a commit refers to them.
     lease: Lease,
     /// The chunks that were not recorded yet, at most [`POSSESSED_MAX`].
@@ -20,8 +19,8 @@ pub(super) struct TakenChunks<'a> {
 }
 
 impl<'a> TakenChunks<'a> {
-    pub(super) fn new(from: &'a Drive, to: &'a Drive) -> Self {
-        Self { from, to, lease: to.chunks().lease(), ids: Vec::new(), of: NodeId::ROOT }
+    pub(super) fn new(from: &'a Drive, to: &'a dyn ChunkStore) -> Self {
+        Self { from, to, lease: to.lease(), ids: Vec::new(), of: NodeId::ROOT }
     }
 
     /// Takes the chunks of a node's content, manifest pages included. The caller must have a snapshot pin of
@@ -35,12 +34,12 @@ impl<'a> TakenChunks<'a> {
 
     /// Does the same for a content that belongs to the node `of`.
     fn add_content(&mut self, of: NodeId, head: &Head) -> Result<()> {
-        if self.from.has_held() {
+        if self.from.held().any() {
             self.record()?;
             self.of = of;
         }
         let from = self.from;
-        let read = |page: &ChunkId| from.chunk_once(of, page).map(Some);
+        let read = |page: &ChunkId| from.contents().chunk_once(of, page).map(Some);
         PageWalk::default().visit(head, read, |extents, _| self.list(extents).map(|()| true))
     }
 
@@ -62,11 +61,11 @@ impl<'a> TakenChunks<'a> {
     /// # Errors
     /// Returns errors of [`larder_store::ChunkStore::possess`].
     pub(super) fn record(&mut self) -> Result<()> {
-        if self.from.has_held() {
+        if self.from.held().any() {
             self.store_held()?;
         }
         if !self.ids.is_empty() {
-            self.to.chunks().possess(&self.ids)?;
+            self.to.possess(&self.ids)?;
             self.ids.clear();
         }
         Ok(())
@@ -77,8 +76,8 @@ impl<'a> TakenChunks<'a> {
     fn store_held(&mut self) -> Result<()> {
         for id in self.from.chunks().missing(&self.ids)? {
             stop::check()?;
-            let body = self.from.chunk_once(self.of, &id)?;
-            self.to.chunks().put(&self.lease, &id, &body)?;
+            let body = self.from.contents().chunk_once(self.of, &id)?;
+            self.to.put(&self.lease, &id, &body)?;
             self.ids.retain(|other| *other != id);
         }
         Ok(())
@@ -86,7 +85,7 @@ impl<'a> TakenChunks<'a> {
 
     /// Ends the protection of the chunks so far, because a commit refers to them.
     pub(super) fn release(&mut self) {
-        self.lease = self.to.chunks().lease();
+        self.lease = self.to.lease();
     }
 }
 
@@ -99,7 +98,7 @@ impl FileUpload {
     pub fn append_from(&mut self, from: &Drive, content: &Head) -> Result<()> {
         let to = self.drive().clone();
         // Protects the chunks until the upload does.
-        let mut taken = TakenChunks::new(from, &to);
+        let mut taken = TakenChunks::new(from, to.chunks());
         if !from.is_same_project(&to) {
             taken.add_content(NodeId::ROOT, content)?;
             taken.record()?;

@@ -3,10 +3,10 @@
 use super::copied_from::TakenChunks;
 use super::hashes::store_hash;
 use super::steps::DraftFolder;
-use crate::{Actor, Destination, Drive, KeyedLock, acl, is_within};
-use larder_core::{Error, Location, Node, NodeId, Result, Timestamp, existing, stop};
+use crate::{Actor, Commits, Destination, Drive, KeyedLock, Tree, acl, is_within};
+use larder_core::{Error, Location, Node, NodeId, Result, existing, stop};
 use larder_store::catalog::{NewNode, Replace, Unlink, XattrMode};
-use larder_store::{Catalog, DirEntry, Expect, Op};
+use larder_store::{Catalog, ChunkStore, DirEntry, Expect, Op};
 use std::ops::Range;
 
 /// The depth of a copy. Source: RFC 4918 § 9.8.3.
@@ -21,21 +21,29 @@ pub enum CopyDepth {
 /// Makes one copy, and tries again if other commits interfere. A large folder is copied only once: the next
 /// attempt only gives the copy its name. Dropping the copier removes a copy without a name.
 pub struct Copier<'a> {
-    drive: &'a Drive,
-    /// The drive that has the source: the same one, or that of another project.
-    from: &'a Drive,
+    tree: &'a Tree,
+    commits: &'a Commits,
+    /// The tree that has the source.
+    from: &'a Tree,
+    /// For a source in another project: its drive, and the chunks of this one.
+    elsewhere: Option<(&'a Drive, &'a dyn ChunkStore)>,
     actor: &'a Actor,
     /// Copies get the access control lists of their sources, not those of their new folder.
     keeps_acls: bool,
     /// Copies belong to the owners of their sources, not to the actor.
     keeps_owners: bool,
-    /// The time as of which folders are copied; `None` for the present.
-    time: Option<Timestamp>,
+    /// Lists folders as of the time that is copied; `None` for the present.
+    past: Option<PastEntries<'a>>,
     /// Decides before each commit whether the copy may go on; `None` if it always may.
     permission: Option<&'a dyn Fn() -> Result<()>>,
     /// A large copy without a name.
     unfinished: Option<Copy<'a>>,
 }
+
+/// The entries of a folder.
+type Entries<'a> = Box<dyn Iterator<Item = Result<DirEntry>> + 'a>;
+/// Lists a folder as it was.
+pub(crate) type PastEntries<'a> = Box<dyn Fn(NodeId) -> Entries<'a> + 'a>;
 
 /// The source, the place and the depth of a copy.
 type Request = (NodeId, Location, CopyDepth);
@@ -63,40 +71,11 @@ impl Drive {
     /// Does the same for a source in `from`, which may be the drive of another project of the same server.
     /// The actor must be allowed to read there.
     pub fn copier_from<'a>(&'a self, from: &'a Drive, actor: &'a Actor) -> Copier<'a> {
-        Copier {
-            drive: self,
-            from,
-            actor,
-            keeps_acls: false,
-            keeps_owners: false,
-            time: None,
-            permission: None,
-            unfinished: None,
-        }
-    }
-
-    /// Restores a node that still exists elsewhere: makes a copy, with the same access control lists. On a
-    /// server, it has the same owner, too: another one might read what is private. A device cannot decide
-    /// that. With a `time`, the copy of a folder has what the folder had then.
-    ///
-    /// # Errors
-    /// Same as [`Copier::copy`].
-    pub(crate) fn restore_copy(
-        &self,
-        actor: &Actor,
-        source: NodeId,
-        to: Location,
-        time: Option<Timestamp>,
-    ) -> Result<Node> {
-        let keeps_owners = self.catalog().outbox().is_none();
-        let mut copier = Copier { keeps_acls: true, keeps_owners, time, ..self.copier(actor) };
-        copier.copy(source, CopyDepth::Infinity, to)
+        let elsewhere = (!self.is_same_project(from)).then(|| (from, self.chunks()));
+        Copier { from: from.tree(), elsewhere, ..Copier::new(self.tree(), self.commits(), actor) }
     }
 
     /// Does the same as [`Copier::copy`], in one attempt.
-    ///
-    /// # Errors
-    /// Same as [`Copier::copy`].
     pub fn copy(
         &self,
         actor: &Actor,
@@ -105,20 +84,6 @@ impl Drive {
         to: impl Into<Destination>,
     ) -> Result<Node> {
         self.copier(actor).copy(source, depth, to)
-    }
-
-    /// Refuses a copy into the source itself, and one that replaces a folder that holds the source.
-    fn check_apart(&self, source: &Node, parent: NodeId, old: Option<&Node>) -> Result<()> {
-        let overwrites_source = match old {
-            Some(old) => is_within(self.catalog(), source.id, old.id)?,
-            None => false,
-        };
-        if overwrites_source || (source.is_folder() && is_within(self.catalog(), parent, source.id)?) {
-            return Err(Error::invalid(
-                "cannot copy onto or into the source, or over a folder that contains it",
-            ));
-        }
-        Ok(())
     }
 }
 
@@ -155,6 +120,29 @@ impl Copy<'_> {
 }
 
 impl<'a> Copier<'a> {
+    /// Starts a copy within a tree.
+    pub(crate) fn new(tree: &'a Tree, commits: &'a Commits, actor: &'a Actor) -> Self {
+        Self {
+            tree,
+            commits,
+            from: tree,
+            elsewhere: None,
+            actor,
+            keeps_acls: false,
+            keeps_owners: false,
+            past: None,
+            permission: None,
+            unfinished: None,
+        }
+    }
+
+    /// Makes the copy one that restores its source: it has the same access control lists. On a server, it has
+    /// the same owner, too: another one might read what is private. A device cannot decide that. With
+    /// `past`, the copy of a folder has what the folder had then.
+    pub(crate) fn restoring(self, past: Option<PastEntries<'a>>) -> Self {
+        Self { keeps_acls: true, keeps_owners: !self.commits.are_queued(), past, ..self }
+    }
+
     /// Calls `permission` before each commit. An error of it ends the copy, which then leaves nothing.
     pub fn permitted_by(self, permission: &'a dyn Fn() -> Result<()>) -> Self {
         Self { permission: Some(permission), ..self }
@@ -175,21 +163,20 @@ impl<'a> Copier<'a> {
     /// another attempt may succeed; `Locked`; `QuotaExceeded`; errors of [`Copier::permitted_by`].
     pub fn copy(&mut self, source: NodeId, depth: CopyDepth, to: impl Into<Destination>) -> Result<Node> {
         let Destination { to, replace, mut expect } = to.into();
-        let drive = self.drive;
-        let _hold = self.from.hold();
+        let _hold = self.elsewhere.map_or(self.commits, |(from, _)| from.commits()).hold();
         let source = self.from.node(source)?;
-        let old = drive.catalog().lookup(to.0, &to.1).ok();
-        if drive.is_same_project(self.from) {
-            drive.check_apart(&source, to.0, old.as_ref())?;
+        let old = self.tree.catalog().lookup(to.0, &to.1).ok();
+        if self.elsewhere.is_none() {
+            self.check_apart(&source, to.0, old.as_ref())?;
         }
         if old.is_none() {
-            drive.check_room(source.head().map_or(0, |head| head.allocated_bytes))?;
+            self.commits.quota().check_room(source.head().map_or(0, |head| head.allocated_bytes))?;
         }
         let mut ops = Vec::new();
         if let Some(old) = &old {
             ops.push(removal(old, &to, replace)?);
             // The last commit checks this again, when a large copy has been made.
-            drive.locks.check_ahead(self.actor, &ops)?;
+            self.commits.locks().check_ahead(self.actor, &ops)?;
         }
         expect.push(Expect::Name(to.0, to.1.clone(), old.map(|node| node.id)));
         let of = (source.id, to.clone(), depth);
@@ -201,17 +188,31 @@ impl<'a> Copier<'a> {
             self.unfinished = Some(copy).filter(|copy| copy.steps.is_hidden());
             return Err(error);
         }
-        drive.node(copy.steps.top())
+        self.tree.node(copy.steps.top())
+    }
+
+    /// Refuses a copy into the source itself, and one that replaces a folder that holds the source.
+    fn check_apart(&self, source: &Node, parent: NodeId, old: Option<&Node>) -> Result<()> {
+        let catalog = &**self.tree.catalog();
+        let overwrites_source = match old {
+            Some(old) => is_within(catalog, source.id, old.id)?,
+            None => false,
+        };
+        if overwrites_source || (source.is_folder() && is_within(catalog, parent, source.id)?) {
+            return Err(Error::invalid(
+                "cannot copy onto or into the source, or over a folder that contains it",
+            ));
+        }
+        Ok(())
     }
 
     fn make(&self, source: &Node, of: Request) -> Result<Copy<'a>> {
-        let top = self.drive.catalog().new_id()?;
+        let top = self.tree.catalog().new_id()?;
         let to = of.1.clone();
         let depth = of.2;
-        let default_acl = acl::default_of(self.drive.catalog(), to.0)?;
-        let steps = DraftFolder::new(self.drive, self.actor, top);
-        let is_elsewhere = !self.drive.is_same_project(self.from);
-        let taken = is_elsewhere.then(|| TakenChunks::new(self.from, self.drive));
+        let default_acl = acl::default_of(&**self.tree.catalog(), to.0)?;
+        let steps = DraftFolder::new(self.commits, self.actor, top);
+        let taken = self.elsewhere.map(|(from, chunks)| TakenChunks::new(from, chunks));
         let mut copy = Copy { of, steps, default_acl, bare: 0..0, taken, lock: None };
         self.add(&mut copy, source, top, to)?;
         let is_deep = depth == CopyDepth::Infinity && source.is_folder();
@@ -221,12 +222,12 @@ impl<'a> Copier<'a> {
                 let entry = entry?;
                 if copy.steps.is_full() {
                     if copy.lock.is_none() {
-                        copy.lock = Some(self.drive.copy_locks.lock(&self.actor.user)?);
+                        copy.lock = Some(self.commits.lock_copies(self.actor)?);
                     }
                     self.check_permission()?;
                     copy.store()?;
                 }
-                let id = self.drive.catalog().new_id()?;
+                let id = self.tree.catalog().new_id()?;
                 self.add(&mut copy, &entry.node, id, (to, entry.name))?;
                 folders.extend(entry.node.is_folder().then_some((entry.node.id, id)));
             }
@@ -236,10 +237,10 @@ impl<'a> Copier<'a> {
     }
 
     /// Returns the entries of a folder to copy.
-    fn entries(&self, folder: NodeId) -> Box<dyn Iterator<Item = Result<DirEntry>> + 'a> {
-        match self.time {
+    fn entries(&self, folder: NodeId) -> Entries<'a> {
+        match &self.past {
             None => Box::new(self.from.entries(folder)),
-            Some(time) => Box::new(self.from.entries_at(folder, time)),
+            Some(past) => past(folder),
         }
     }
 
@@ -249,7 +250,7 @@ impl<'a> Copier<'a> {
         if let Some(taken) = &mut copy.taken {
             taken.add(source)?;
         }
-        let catalog = self.from.catalog();
+        let catalog = &**self.from.catalog();
         let mut xattrs = Vec::new();
         for name in copy.xattrs_of(source.id, catalog)? {
             // It may have been removed since it was listed.
@@ -279,9 +280,9 @@ impl<'a> Copier<'a> {
             copy.steps.push(Op::SetXattr { node: id, name, value: Some(value), mode: XattrMode::Any });
         }
         // Within a project, copies share the hash of their content.
-        if copy.taken.is_some()
+        if let Some((from, _)) = self.elsewhere
             && let Some(head) = source.head()
-            && let Some(hash) = self.from.verified_hash(head)?
+            && let Some(hash) = from.hashes().verified(head)?
         {
             store_hash(head, hash).into_iter().for_each(|op| copy.steps.push(op));
         }

@@ -3,46 +3,52 @@
 //!
 //! The key of a mark in [`RawTable::Favourites`] is the name of the user, a zero, and the id of the node.
 
-use crate::{Drive, is_in_tree};
+use crate::{Clock, is_in_tree};
 use larder_core::{Error, NodeId, Result};
 use larder_store::catalog::RawTable;
-use larder_store::{Commit, Durability, Op};
+use larder_store::{Catalog, Commit, Durability, Op};
 
 /// The most favourites of a user in a project. Clients show them in a single list.
 const FAVOURITES_MAX: usize = 1000;
 
-impl Drive {
+/// The favourites of all users in a project.
+pub struct Favourites<'a> {
+    pub(super) catalog: &'a dyn Catalog,
+    pub(super) clock: &'a Clock,
+}
+
+impl Favourites<'_> {
     /// Returns the nodes that `user` has marked, by their ids: at most 1,000. Some may be deleted since.
-    pub fn favourites(&self, user: &str) -> Result<Vec<NodeId>> {
+    pub fn list(&self, user: &str) -> Result<Vec<NodeId>> {
         let start = keys_of(user);
         let marks =
-            self.catalog().records_page(RawTable::Favourites, Some(start.as_slice()), FAVOURITES_MAX)?;
+            self.catalog.records_page(RawTable::Favourites, Some(start.as_slice()), FAVOURITES_MAX)?;
         let ids = marks.iter().map_while(|(key, _)| key.strip_prefix(&start[..])?.first_chunk());
         Ok(ids.map(|id| NodeId(u64::from_be_bytes(*id))).collect())
     }
 
     /// Returns true if `user` has marked the node.
-    pub fn is_favourite(&self, user: &str, node: NodeId) -> Result<bool> {
-        Ok(self.catalog().record(RawTable::Favourites, &key(user, node))?.is_some())
+    pub fn has(&self, user: &str, node: NodeId) -> Result<bool> {
+        Ok(self.catalog.record(RawTable::Favourites, &key(user, node))?.is_some())
     }
 
     /// Returns the operations that mark a node for `user`, or remove the mark.
     ///
     /// # Errors
     /// `Denied` beyond 1,000 favourites; errors of the catalog.
-    pub fn favourite_ops(&self, user: &str, node: NodeId, is_favourite: bool) -> Result<Vec<Op>> {
-        if self.is_favourite(user, node)? == is_favourite {
+    pub fn ops(&self, user: &str, node: NodeId, is_favourite: bool) -> Result<Vec<Op>> {
+        if self.has(user, node)? == is_favourite {
             return Ok(Vec::new());
         }
         let mut ops = vec![mark(user, node, is_favourite)];
         if !is_favourite {
             return Ok(ops);
         }
-        let others = self.favourites(user)?;
+        let others = self.list(user)?;
         if others.len() >= FAVOURITES_MAX {
             // Deleted ones make room.
             for other in others {
-                if !is_in_tree(self.catalog(), other)? {
+                if !is_in_tree(self.catalog, other)? {
                     ops.push(mark(user, other, false));
                 }
             }
@@ -56,17 +62,17 @@ impl Drive {
     }
 
     /// Removes all marks of a user who has left the project.
-    pub fn forget_favourites(&self, user: &str) -> Result<()> {
+    pub fn forget(&self, user: &str) -> Result<()> {
         loop {
-            let marks = self.favourites(user)?;
+            let marks = self.list(user)?;
             if marks.is_empty() {
                 return Ok(());
             }
             let ops = marks.into_iter().map(|node| mark(user, node, false)).collect();
             let durability = Durability::Power;
-            let commit = Commit { at: self.now(), op_id: None, expect: Vec::new(), ops, durability };
+            let commit = Commit { at: self.clock.now(), op_id: None, expect: Vec::new(), ops, durability };
             // Requests at the same time may have exceeded the limit, so there can be more.
-            self.catalog().commit(commit)?;
+            self.catalog.commit(commit)?;
         }
     }
 }
@@ -88,7 +94,7 @@ fn mark(user: &str, node: NodeId, is_favourite: bool) -> Op {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Actor, Clock, Door, DriveParts, DriveSettings};
+    use crate::{Actor, Door, Drive, DriveParts, DriveSettings};
     use larder_core::{ErrorKind, Name, Timestamp};
     use larder_store::KvCatalog;
     use larder_store::catalog::Unlink;
@@ -109,7 +115,7 @@ mod tests {
             |number| drive.make_folder(&actor, NodeId::ROOT, name(number), 0o755).expect("it is created").id;
         let folders: Vec<NodeId> = (0..=FAVOURITES_MAX).map(folder).collect();
         let mark = |user: &str, number: usize| {
-            let ops = drive.favourite_ops(user, folders[number], true)?;
+            let ops = drive.favourites().ops(user, folders[number], true)?;
             drive.commit(&actor, Vec::new(), ops, Durability::Process).map(drop)
         };
 
@@ -121,15 +127,15 @@ mod tests {
         mark("an", FAVOURITES_MAX).expect("another user has room");
         drive.remove(&actor, NodeId::ROOT, &name(5), Unlink::Tree).expect("the folder is removed");
         mark("ann", FAVOURITES_MAX).expect("there is room again");
-        assert!(drive.is_favourite("ann", last).expect("the mark is readable"));
-        assert!(!drive.is_favourite("ann", folders[5]).expect("the mark is readable"));
-        assert_eq!(drive.favourites("ann").expect("the marks are readable").len(), FAVOURITES_MAX);
+        assert!(drive.favourites().has("ann", last).expect("the mark is readable"));
+        assert!(!drive.favourites().has("ann", folders[5]).expect("the mark is readable"));
+        assert_eq!(drive.favourites().list("ann").expect("the marks are readable").len(), FAVOURITES_MAX);
 
         // As if two requests had taken the last place at the same time.
         let ops = vec![super::mark("ann", folder(FAVOURITES_MAX + 1), true)];
         drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("the mark is stored");
-        drive.forget_favourites("ann").expect("the marks are removed");
-        assert_eq!(drive.favourites("ann").expect("the marks are readable"), []);
-        assert_eq!(drive.favourites("an").expect("the marks are readable"), [last]);
+        drive.favourites().forget("ann").expect("the marks are removed");
+        assert_eq!(drive.favourites().list("ann").expect("the marks are readable"), []);
+        assert_eq!(drive.favourites().list("an").expect("the marks are readable"), [last]);
     }
 }

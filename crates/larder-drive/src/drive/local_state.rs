@@ -1,39 +1,8 @@
 //! The state of a file on this machine, for tools. Finding it needs neither the network nor the file's
 //! content.
 
-use crate::Drive;
+use crate::{Drive, LocalState};
 use larder_core::{Node, NodeId, Result};
-
-/// The state of a file on this machine: the part that is here, and whether its changes are stored and sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LocalState {
-    /// A draft: created and never committed.
-    BeingWritten,
-    /// Written bytes could not be stored. They are lost when the mount ends.
-    NotStored,
-    /// All of it is here, and the server does not have its latest change yet.
-    Pending,
-    /// All of it is here.
-    Available,
-    /// Some of it is here.
-    Partial,
-    /// None of it is here.
-    OnlineOnly,
-}
-
-impl LocalState {
-    /// Returns the word that tools read. These words are a stable interface.
-    pub fn word(self) -> &'static str {
-        match self {
-            LocalState::BeingWritten => "being written",
-            LocalState::NotStored => "not stored",
-            LocalState::Pending => "pending",
-            LocalState::Available => "available",
-            LocalState::Partial => "partial",
-            LocalState::OnlineOnly => "online-only",
-        }
-    }
-}
 
 impl Drive {
     /// Returns true if the outbox of this device has changes of the node.
@@ -62,10 +31,10 @@ impl Drive {
         if node.draft {
             return Ok((LocalState::BeingWritten, 100));
         }
-        if self.fetch.get().is_none() {
+        if self.contents().fetch().is_none() {
             return Ok((LocalState::Available, 100));
         }
-        let here_bytes = self.residency(node)?.bytes;
+        let here_bytes = self.contents().residency(node)?.bytes;
         let size_bytes = node.size_bytes();
         let percent = match size_bytes {
             0 => 100,
@@ -79,5 +48,16 @@ impl Drive {
             _ => LocalState::OnlineOnly,
         };
         Ok((kept, percent as u64))
+    }
+
+    /// Returns the names of the devices that have published a file. Those that were removed are left out.
+    ///
+    /// On a device, this asks the server, which may take some seconds, but only about a file that is not
+    /// completely on the device. For other files, and without an answer, the result is empty.
+    pub fn held_by(&self, file: &Node) -> Result<Vec<String>> {
+        let Some(fetch) = self.fetching() else { return self.held().device_names(file) };
+        let is_lacking = matches!(self.local_state(file)?.0, LocalState::Partial | LocalState::OnlineOnly);
+        let path = if is_lacking { self.path_of(file.id).ok() } else { None };
+        Ok(path.map(|path| fetch.held_by(&path)).unwrap_or_default())
     }
 }

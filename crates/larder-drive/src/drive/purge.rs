@@ -4,11 +4,13 @@
 //! that was committed while the clock was far behind carries a time that is too old. After one, nothing is
 //! purged until a whole history period has passed.
 
-use crate::Drive;
+use super::shared_time::SharedTime;
 use crate::known_time::HOUR_NS;
+use crate::{Clock, Commits};
 use larder_core::{Result, Timestamp};
-use larder_store::{Commit, Durability, Op};
-use std::sync::atomic::Ordering;
+use larder_store::{Catalog, Commit, Durability, Op};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 /// The most nodes and versions that one commit of a purge drops. Bounds how long other commits wait.
@@ -27,16 +29,25 @@ pub struct Purged {
     pub waits_until: Option<Timestamp>,
 }
 
-impl Drive {
-    /// Drops history that is older than [`Drive::history_ns`] and that no reader uses. The next garbage
+/// How long a project keeps its history, and the time by which that is measured.
+pub struct Retention {
+    pub(super) catalog: Arc<dyn Catalog>,
+    pub(super) clock: Clock,
+    pub(super) commits: Commits,
+    pub(super) known_time: Arc<SharedTime>,
+    pub(super) history_ns: AtomicI64,
+}
+
+impl Retention {
+    /// Drops history that is older than [`Retention::history_ns`] and that no reader uses. The next garbage
     /// collection removes its chunks.
     pub fn purge_history(&self) -> Result<Purged> {
         self.purge_history_older(self.history_ns())
     }
 
-    /// Does the same as [`Drive::purge_history`] for history older than `age_ns`.
+    /// Does the same as [`Retention::purge_history`] for history older than `age_ns`.
     pub fn purge_history_older(&self, age_ns: i64) -> Result<Purged> {
-        self.discard_failed();
+        self.commits.discard_failed();
         let (accepted, clock_ahead) = self.look_at_clock();
         if let Some(ahead) = clock_ahead {
             tracing::warn!(
@@ -54,9 +65,9 @@ impl Drive {
             return Ok(Purged { count: 0, clock_ahead, waits_until: Some(until) });
         }
         // At age 0 all history goes, even if known time is behind the clock.
-        let time = if age_ns == 0 { accepted.max(self.now()) } else { accepted };
-        let before = self.horizon.at_most(Timestamp(time.0.saturating_sub(age_ns)));
-        let interim_before = self.horizon.at_most(time);
+        let time = if age_ns == 0 { accepted.max(self.clock.now()) } else { accepted };
+        let before = self.commits.unread_until(Timestamp(time.0.saturating_sub(age_ns)));
+        let interim_before = self.commits.unread_until(time);
         let mut count = 0;
         loop {
             let ops = vec![Op::PurgeHistory { before, interim_before, limit: PURGE_STEP }];
@@ -110,6 +121,6 @@ impl Drive {
 
     fn commit_own(&self, at: Timestamp, ops: Vec<Op>) -> Result<usize> {
         let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process };
-        Ok(self.catalog().commit(commit)?.purged)
+        Ok(self.catalog.commit(commit)?.purged)
     }
 }

@@ -6,15 +6,18 @@
 
 mod unfinished;
 
-pub(super) use unfinished::UnfinishedUploads;
 pub use unfinished::UploadSpace;
 
-use super::Drive;
+use super::file_counter::FileCounter;
+use crate::DriveParts;
 use larder_core::{Error, ErrorKind, Result};
 use larder_protocol::QuotaSpace;
 use larder_store::catalog::{Counts, KnownSize};
-use larder_store::{Commit, Committed, Expect, Op};
+use larder_store::{Catalog, ChunkStore, Commit, Committed, Expect, Op};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use unfinished::UnfinishedUploads;
 
 /// The quota of a project without a limit.
 pub const NO_QUOTA: u64 = u64::MAX;
@@ -69,47 +72,78 @@ pub trait SharedQuota: Send + Sync {
     fn bytes(&self) -> Result<u64>;
 }
 
-impl Drive {
-    /// Returns the most bytes that the files may have because of the project's own quota, or [`NO_QUOTA`]. A
-    /// new value applies to all later commits.
-    pub fn quota(&self) -> &AtomicU64 {
-        &self.quota
+/// The space of a project, and its limits.
+pub struct Quota {
+    catalog: Arc<dyn Catalog>,
+    chunks: Arc<dyn ChunkStore>,
+    own_bytes: AtomicU64,
+    shared: Option<Arc<dyn SharedQuota>>,
+    /// `None` on a device, which has no quota.
+    file_counter: Option<Arc<FileCounter>>,
+    /// The space of the server's project that this drive mirrors, if there is a quota.
+    server_space: Mutex<Option<QuotaSpace>>,
+    unfinished: UnfinishedUploads,
+}
+
+impl Quota {
+    pub(super) fn new(
+        parts: &DriveParts,
+        shared: Option<Arc<dyn SharedQuota>>,
+        file_counter: Option<Arc<FileCounter>>,
+    ) -> Self {
+        Self {
+            catalog: parts.catalog.clone(),
+            chunks: parts.chunks.clone(),
+            own_bytes: AtomicU64::new(NO_QUOTA),
+            shared,
+            file_counter,
+            server_space: Mutex::default(),
+            unfinished: UnfinishedUploads::default(),
+        }
     }
 
-    /// Returns true if there may be a quota. [`Drive::check_room`] may then take time.
-    pub fn has_quota(&self) -> bool {
-        self.quota.load(Ordering::Relaxed) != NO_QUOTA
-            || self.shared_quota.as_ref().is_some_and(|shared| shared.may_limit())
+    /// Returns the most bytes that the files may have because of the project's own quota, or [`NO_QUOTA`].
+    pub fn own_bytes(&self) -> u64 {
+        self.own_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets the project's own quota for all later commits.
+    pub fn set(&self, bytes: u64) {
+        self.own_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns true if there may be a quota. [`Quota::check_room`] may then take time.
+    pub fn may_limit(&self) -> bool {
+        self.own_bytes() != NO_QUOTA || self.shared.as_ref().is_some_and(|shared| shared.may_limit())
     }
 
     /// Returns true if [`Usage::used_bytes`] includes deleted files that the history still has. To leave them
     /// out, all files have to be counted, which only a quota is worth.
     pub fn counts_deleted(&self) -> bool {
-        self.server_space.lock().is_none() && !self.has_quota()
+        self.server_space.lock().is_none() && !self.may_limit()
     }
 
     /// Returns the most bytes that the files may have, or [`NO_QUOTA`]. This can take minutes: see
     /// [`SharedQuota::bytes`].
     pub fn size_limit(&self) -> Result<u64> {
-        let shared = self.shared_quota.as_ref().map_or(Ok(NO_QUOTA), |shared| shared.bytes())?;
-        Ok(shared.min(self.quota.load(Ordering::Relaxed)))
+        let shared = self.shared.as_ref().map_or(Ok(NO_QUOTA), |shared| shared.bytes())?;
+        Ok(shared.min(self.own_bytes()))
     }
 
     /// Returns a size limit without counting files. For [`SeenBy::Payer`], it is at most
-    /// [`Drive::size_limit`]. Members get only the project's own quota.
+    /// [`Quota::size_limit`]. Members get only the project's own quota.
     fn size_limit_at_least(&self, seen_by: SeenBy) -> Result<u64> {
-        let shared = self.shared_quota.as_ref().filter(|_| seen_by == SeenBy::Payer);
+        let shared = self.shared.as_ref().filter(|_| seen_by == SeenBy::Payer);
         let shared = shared.map_or(Ok(NO_QUOTA), |shared| shared.bytes_at_least())?;
-        Ok(shared.min(self.quota.load(Ordering::Relaxed)))
+        Ok(shared.min(self.own_bytes()))
     }
 
     /// Returns the bytes of all files at once. Deleted ones are among them until they are counted, which this
     /// begins in the background.
     pub fn known_bytes(&self) -> Result<u64> {
-        let KnownSize { used_bytes, is_exact } = self.catalog().known_size()?;
-        // A mirror has none, and no quota.
-        if let Some(catalog) = self.own_catalog.as_ref().filter(|_| !is_exact) {
-            self.file_counter.plan(catalog);
+        let KnownSize { used_bytes, is_exact } = self.catalog.known_size()?;
+        if let Some(file_counter) = self.file_counter.as_ref().filter(|_| !is_exact) {
+            file_counter.plan(&self.catalog);
         }
         Ok(used_bytes)
     }
@@ -121,8 +155,8 @@ impl Drive {
 
     /// Returns the space within the quotas that `seen_by` may see, or `None` without such a quota. On a
     /// device, these are the numbers from the server. Deleted files count as used until the background count
-    /// has finished: see [`Drive::known_bytes`].
-    pub fn quota_space(&self, seen_by: SeenBy) -> Result<Option<QuotaSpace>> {
+    /// has finished: see [`Quota::known_bytes`].
+    pub fn space(&self, seen_by: SeenBy) -> Result<Option<QuotaSpace>> {
         if let Some(space) = *self.server_space.lock() {
             return Ok(Some(space));
         }
@@ -140,14 +174,14 @@ impl Drive {
     }
 
     /// Returns the used and available space. A quota leaves no more than the disk does: see
-    /// [`Drive::quota_space`].
+    /// [`Quota::space`].
     pub fn usage_seen_by(&self, seen_by: SeenBy) -> Result<Usage> {
-        let Counts { nodes, allocated_bytes } = self.catalog().counts()?;
+        let Counts { nodes, allocated_bytes } = self.catalog.counts()?;
         let free_bytes = self.free_bytes()?;
-        let (used_bytes, available_bytes) = match self.quota_space(seen_by)? {
+        let (used_bytes, available_bytes) = match self.space(seen_by)? {
             Some(space) => (space.used_bytes, space.available_bytes.min(free_bytes)),
             // The size of the project is the same for all who see it.
-            None if self.has_quota() => (self.known_bytes()?, free_bytes),
+            None if self.may_limit() => (self.known_bytes()?, free_bytes),
             None => (allocated_bytes, free_bytes),
         };
         Ok(Usage { used_bytes, available_bytes, nodes })
@@ -156,16 +190,16 @@ impl Drive {
     /// Checks that the catalog and the disk answer.
     pub fn probe(&self) -> Result<()> {
         // Waits for the lock of commits.
-        self.catalog().counts()?;
-        self.chunks().available_bytes().map(drop)
+        self.catalog.counts()?;
+        self.chunks.available_bytes().map(drop)
     }
 
     /// Returns the approximate number of bytes of content that still fit on the disk, regardless of the
     /// quota.
     pub fn free_bytes(&self) -> Result<u64> {
-        match self.chunks().available_bytes()? {
+        match self.chunks.available_bytes()? {
             Some(available_bytes) => Ok(available_bytes),
-            None => Ok(MEMORY_BYTES.saturating_sub(self.catalog().counts()?.allocated_bytes)),
+            None => Ok(MEMORY_BYTES.saturating_sub(self.catalog.counts()?.allocated_bytes)),
         }
     }
 
@@ -180,14 +214,14 @@ impl Drive {
 
     /// Returns what the files would have beyond the quota if they grew by `len` bytes; `None` if they may.
     pub fn excess(&self, len: u64) -> Result<Option<QuotaExcess>> {
-        if len == 0 || !self.has_quota() {
+        if len == 0 || !self.may_limit() {
             return Ok(None);
         }
         let limit = self.limit_for(len)?;
-        if self.catalog().known_size()?.used_bytes.saturating_add(len) <= limit {
+        if self.catalog.known_size()?.used_bytes.saturating_add(len) <= limit {
             return Ok(None);
         }
-        let bytes = self.catalog().used_bytes()?.saturating_add(len);
+        let bytes = self.catalog.used_bytes()?.saturating_add(len);
         if bytes <= limit {
             return Ok(None);
         }
@@ -202,10 +236,10 @@ impl Drive {
     /// # Errors
     /// `QuotaExceeded`; errors of the store.
     pub fn check_chunk(&self, len: u64) -> Result<()> {
-        if len == 0 || !self.has_quota() || len <= self.size_limit_at_least(SeenBy::Payer)? {
+        if len == 0 || !self.may_limit() || len <= self.size_limit_at_least(SeenBy::Payer)? {
             return Ok(());
         }
-        if len <= self.catalog().known_size()?.used_bytes {
+        if len <= self.catalog.known_size()?.used_bytes {
             return Ok(());
         }
         let limit = self.size_limit()?;
@@ -217,16 +251,12 @@ impl Drive {
     }
 
     /// Carries out a commit. If it exceeds a shared quota, the error reveals nothing about other projects.
-    ///
-    /// # Errors
-    /// Errors of [`larder_store::Catalog::commit`].
-    pub(super) fn commit_within_quota(&self, commit: Commit) -> Result<Committed> {
+    pub(super) fn commit_within(&self, catalog: &dyn Catalog, commit: Commit) -> Result<Committed> {
         let limit = commit.expect.iter().find_map(|expect| match expect {
             Expect::Fits(limit) => Some(*limit),
             _ => None,
         });
-        let committed = self.catalog().commit(commit);
-        committed.map_err(|error| match limit {
+        catalog.commit(commit).map_err(|error| match limit {
             Some(limit) if error.is_over_quota() => self.without_shared_limit(limit, error),
             _ => error,
         })
@@ -235,7 +265,7 @@ impl Drive {
     /// Removes the numbers from an error about `limit`, unless that is the project's own quota. The numbers
     /// of a shared quota would reveal how much the payer has in other projects.
     fn without_shared_limit(&self, limit: u64, error: Error) -> Error {
-        if limit == self.quota.load(Ordering::Relaxed) {
+        if limit == self.own_bytes() {
             return error;
         }
         let what = "the space of the owner who pays for this project is used up";
@@ -245,14 +275,14 @@ impl Drive {
     /// Returns the precondition of a commit of `ops` about the quota. This may take minutes, so callers hold
     /// no lock.
     pub(super) fn expected_size(&self, ops: &[Op]) -> Result<Option<Expect>> {
-        if !self.has_quota() {
+        if !self.may_limit() {
             return Ok(None);
         }
         let mut growth_bytes = ops.iter().map(Op::content_bytes).fold(0, u64::saturating_add);
         if ops.iter().any(|op| op.restored().is_some()) {
             // At most all that is deleted.
-            let known_bytes = self.catalog().known_size()?.used_bytes;
-            let deleted_bytes = self.catalog().counts()?.allocated_bytes.saturating_sub(known_bytes);
+            let known_bytes = self.catalog.known_size()?.used_bytes;
+            let deleted_bytes = self.catalog.counts()?.allocated_bytes.saturating_sub(known_bytes);
             growth_bytes = growth_bytes.saturating_add(deleted_bytes);
         }
         let limit = if growth_bytes > 0 { self.limit_for(growth_bytes)? } else { NO_QUOTA };
@@ -265,11 +295,11 @@ impl Drive {
     fn limit_for(&self, growth_bytes: u64) -> Result<u64> {
         let at_least = self.size_limit_at_least(SeenBy::Payer)?;
         if at_least == NO_QUOTA
-            || self.catalog().known_size()?.used_bytes.saturating_add(growth_bytes) <= at_least
+            || self.catalog.known_size()?.used_bytes.saturating_add(growth_bytes) <= at_least
         {
-            return Ok(self.quota.load(Ordering::Relaxed));
+            return Ok(self.own_bytes());
         }
-        self.catalog().used_bytes()?;
+        self.catalog.used_bytes()?;
         self.size_limit()
     }
 }

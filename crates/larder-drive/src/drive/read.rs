@@ -1,17 +1,15 @@
 //! Reads one committed version of a file. Chunks that are not on this device come from `fetch`.
 
-use crate::fetch::{self, Chunks, FileResidency, PAGE_BYTES, ReadContext};
+use super::content::read_extent;
+use crate::fetch::{Chunks, PAGE_BYTES, ReadContext};
 use crate::fragment::{BackingStore, Fragment};
 use crate::{Drive, SnapshotPin};
 use bytes::Bytes;
 use larder_core::manifest::LocatedExtent;
-use larder_core::{ChunkId, Error, ErrorKind, Extent, ManifestCursor, ManifestEntry, Node, Result, chunker};
+use larder_core::{ChunkId, Error, ErrorKind, Extent, ManifestCursor, ManifestEntry, Node, Result};
 use parking_lot::Mutex;
 use std::ops::Range;
-use std::sync::{Arc, LazyLock};
-
-/// The content of holes. Not part of the file of the program, which it would make a mebibyte larger.
-pub(crate) static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; chunker::MAX_BYTES].into());
+use std::sync::Arc;
 
 /// Reads the version of a file that was current when the reader was created, even if the file changes
 /// afterwards.
@@ -37,7 +35,7 @@ impl Drive {
     /// `IsADirectory` or `Invalid` if the node is not a file; `Corrupt` if its head is inconsistent.
     pub fn reader(self: &Arc<Self>, node: &Node) -> Result<FileReader> {
         // Pin before the manifest is read, so that none of it can be purged from here on.
-        let hold = self.hold();
+        let hold = self.commits().hold();
         let head = node.head().ok_or_else(|| {
             let kind = if node.is_folder() { ErrorKind::IsADirectory } else { ErrorKind::Invalid };
             Error::new(kind, format!("node {} is not a file", node.id))
@@ -50,15 +48,6 @@ impl Drive {
             trail,
             _hold: hold,
         })
-    }
-
-    /// Returns how much of `node` is on this device. Fetches nothing.
-    pub fn residency(&self, node: &Node) -> Result<FileResidency> {
-        let whole = FileResidency { bytes: node.size_bytes(), ranges: u64::from(node.size_bytes() > 0) };
-        match node.head().zip(self.fetch.get()) {
-            Some((head, fetching)) => fetch::residency_of(self.chunks(), head, &fetching.unstored()),
-            None => Ok(whole),
-        }
     }
 }
 
@@ -76,13 +65,13 @@ impl FileReader {
     /// Returns the extent that holds byte `offset`, reading the manifest pages on the way there; `None` at or
     /// after the end of the file.
     pub fn extent(&self, offset: u64) -> Result<Option<LocatedExtent>> {
-        let page = |id: &ChunkId| self.drive.chunk(self.node.id, id).map(Some);
+        let page = |id: &ChunkId| self.drive.contents().chunk(self.node.id, id).map(Some);
         Ok(self.trail.lock().locate(offset, page)?.map(ManifestEntry::located))
     }
 
     /// Does the same as [`FileReader::extent`], but returns `None` instead of waiting.
     fn try_extent(&self, offset: u64) -> Option<LocatedExtent> {
-        match self.trail.try_lock()?.locate(offset, |id: &ChunkId| Ok(self.drive.try_chunk(id))) {
+        match self.trail.try_lock()?.locate(offset, |id: &ChunkId| Ok(self.drive.contents().try_chunk(id))) {
             Ok(Some(ManifestEntry::Extent(located))) => Some(located),
             _ => None,
         }
@@ -93,7 +82,7 @@ impl FileReader {
     /// # Errors
     /// Same as [`FileReader::read`].
     pub(crate) fn part(&self, id: &ChunkId, part: Fragment, into: &mut Vec<u8>) -> Result<()> {
-        append_part(id, &self.drive.chunk(self.node.id, id)?, part, into)
+        append_part(id, &self.drive.contents().chunk(self.node.id, id)?, part, into)
     }
 
     /// Returns bytes from `offset` on: at least one and at most `max_bytes`, but not past the end of a chunk.
@@ -103,7 +92,7 @@ impl FileReader {
     /// `Corrupt` if the stored bytes differ from the written ones.
     pub fn read(&self, offset: u64, max_bytes: usize) -> Result<Bytes> {
         let Some(located) = self.extent(offset)? else { return Ok(Bytes::new()) };
-        let body = |id: &ChunkId, _| self.drive.chunk(self.node.id, id).map(Some);
+        let body = |id: &ChunkId, _| self.drive.contents().chunk(self.node.id, id).map(Some);
         Ok(read_extent(located, offset, max_bytes as u64, body)?.unwrap_or_default())
     }
 
@@ -112,8 +101,10 @@ impl FileReader {
         if offset >= self.size_bytes {
             return Some(Bytes::new());
         }
-        read_extent(self.try_extent(offset)?, offset, max_bytes as u64, |id, _| Ok(self.drive.try_chunk(id)))
-            .ok()?
+        read_extent(self.try_extent(offset)?, offset, max_bytes as u64, |id, _| {
+            Ok(self.drive.contents().try_chunk(id))
+        })
+        .ok()?
     }
 
     /// Does the same as [`FileReader::read`] for a caller that reads on to `end`. Chunks that it takes whole
@@ -124,9 +115,9 @@ impl FileReader {
     pub fn stream(&self, offset: u64, end: u64) -> Result<Bytes> {
         let body = |id: &ChunkId, whole| {
             if whole {
-                self.drive.chunk_once(self.node.id, id).map(Some)
+                self.drive.contents().chunk_once(self.node.id, id).map(Some)
             } else {
-                self.drive.chunk(self.node.id, id).map(Some)
+                self.drive.contents().chunk(self.node.id, id).map(Some)
             }
         };
         let Some(located) = self.extent(offset)? else { return Ok(Bytes::new()) };
@@ -136,7 +127,11 @@ impl FileReader {
     /// Does the same as [`FileReader::stream`], but returns `None` instead of waiting.
     pub fn try_stream(&self, offset: u64, end: u64) -> Option<Bytes> {
         let body = |id: &ChunkId, whole| {
-            if whole { Ok(self.drive.try_chunk_once(id)) } else { Ok(self.drive.try_chunk(id)) }
+            if whole {
+                Ok(self.drive.contents().try_chunk_once(id))
+            } else {
+                Ok(self.drive.contents().try_chunk(id))
+            }
         };
         if offset >= self.size_bytes {
             return Some(Bytes::new());
@@ -148,7 +143,7 @@ impl FileReader {
     /// waits for the device. Returns false, and does not call `then`, if they can be read at once, or if a
     /// read will report why not.
     pub fn fetch_next(&self, range: Range<u64>, then: impl FnOnce(Result<()>) + Send + 'static) -> bool {
-        if !self.drive.has_held() {
+        if !self.drive.held().any() {
             return false;
         }
         let mut listed: Vec<ChunkId> = Vec::new();
@@ -167,7 +162,7 @@ impl FileReader {
             at = start + extent.len_bytes;
         }
         let (next, soon) = listed.split_at(needed);
-        self.drive.fetch_missing(self.node.id, next, soon, then)
+        self.drive.held().fetch_missing(self.node.id, next, soon, then)
     }
 
     /// Reads or fetches the chunks of `range` in the background, up to the first manifest page that is not in
@@ -176,7 +171,7 @@ impl FileReader {
         let mut soon = Chunks::new();
         let mut at = range.start;
         while at < range.end && soon.len() < AHEAD_MAX {
-            let page = |id: &ChunkId| Ok(self.drive.try_chunk(id));
+            let page = |id: &ChunkId| Ok(self.drive.contents().try_chunk(id));
             let Ok(Some(listed)) = self.trail.lock().locate(at, page) else { break };
             let Extent { id, len_bytes } = listed.located().extent;
             let is_page = matches!(listed, ManifestEntry::Page(_));
@@ -189,7 +184,7 @@ impl FileReader {
             }
             at = listed.located().start + len_bytes;
         }
-        self.drive.read_ahead(self.node.id, soon, ReadContext::default());
+        self.drive.contents().read_ahead(self.node.id, soon, ReadContext::default());
     }
 }
 
@@ -204,30 +199,4 @@ pub(super) fn append_part(id: &ChunkId, body: &[u8], part: Fragment, into: &mut 
     }
     into.extend_from_slice(&body[skip as usize..skip as usize + part.len as usize]);
     Ok(())
-}
-
-/// Returns the part of one chunk or hole. `body` gets the chunk id, and true if the entire chunk is needed.
-///
-/// # Errors
-/// `Corrupt` if the chunk has another length than its extent; errors of `body`.
-pub(super) fn read_extent(
-    located: LocatedExtent,
-    offset: u64,
-    max_bytes: u64,
-    body: impl Fn(&ChunkId, bool) -> Result<Option<Bytes>>,
-) -> Result<Option<Bytes>> {
-    let skip = offset - located.start;
-    let rest = located.extent.len_bytes - skip;
-    if located.extent.id.is_hole() {
-        let len = rest.min(max_bytes).min(ZEROS.len() as u64) as usize;
-        return Ok(Some(ZEROS.slice(..len)));
-    }
-    let whole = skip == 0 && rest <= max_bytes;
-    let Some(body) = body(&located.extent.id, whole)? else { return Ok(None) };
-    if body.len() as u64 != located.extent.len_bytes {
-        let what = format!("chunk {} differs in length from its extent", located.extent.id);
-        return Err(Error::corrupt(what));
-    }
-    let len = rest.min(max_bytes) as usize;
-    Ok(Some(body.slice(skip as usize..skip as usize + len)))
 }

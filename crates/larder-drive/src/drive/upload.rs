@@ -4,7 +4,8 @@
 //! Dropping an upload aborts it: the old file stays, and garbage collection removes the chunks already
 //! stored.
 
-use super::read::{append_part, read_extent};
+use super::content::read_extent;
+use super::read::append_part;
 use crate::fragment::Fragment;
 use crate::rechunk::{Material, Rechunker};
 use crate::{Actor, Drive, FileReader, acl};

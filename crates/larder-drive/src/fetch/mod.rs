@@ -44,7 +44,7 @@ pub(crate) use reader::{Chunks, MissingChunks};
 pub(crate) use readers::Bodies;
 pub use reading_program::{INDEXERS, Program, ReadContext, Threads};
 pub use records::Switches;
-pub use residency::FileResidency;
+pub use residency::{FileResidency, LocalState};
 pub(crate) use residency::{PAGE_BYTES, page_here, residency_of};
 pub use source::ChunkSource;
 

@@ -15,6 +15,37 @@ pub(super) const PIECE: usize = 4096;
 /// The longest page of a manifest, in bytes. The length of a page is unknown until it is read.
 pub(crate) const PAGE_BYTES: u32 = (PAGE_EXTENTS * EXTENT_BYTES) as u32;
 
+/// The state of a file on this machine: the part that is here, and whether its changes are stored and sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalState {
+    /// A draft: created and never committed.
+    BeingWritten,
+    /// Written bytes could not be stored. They are lost when the mount ends.
+    NotStored,
+    /// All of it is here, and the server does not have its latest change yet.
+    Pending,
+    /// All of it is here.
+    Available,
+    /// Some of it is here.
+    Partial,
+    /// None of it is here.
+    OnlineOnly,
+}
+
+impl LocalState {
+    /// Returns the word that tools read. These words are a stable interface.
+    pub fn word(self) -> &'static str {
+        match self {
+            LocalState::BeingWritten => "being written",
+            LocalState::NotStored => "not stored",
+            LocalState::Pending => "pending",
+            LocalState::Available => "available",
+            LocalState::Partial => "partial",
+            LocalState::OnlineOnly => "online-only",
+        }
+    }
+}
+
 /// The part of a file that is on this device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileResidency {

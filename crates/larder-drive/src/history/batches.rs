@@ -2,10 +2,10 @@
 //! that depends on the effect of others, `store` has to commit these.
 
 use crate::drive::steps::DraftFolder;
-use crate::{Actor, Drive};
+use crate::{Actor, Commits};
 use larder_core::{Error, Location, Node, NodeId, OpId, Result, Timestamp, stop};
 use larder_store::catalog::RawTable;
-use larder_store::{Durability, Op};
+use larder_store::{Catalog, Durability, Op};
 
 /// Maximum number of operations in a commit that shows its effect: they take about 30 MB.
 const OPS_PER_COMMIT: usize = 100_000;
@@ -19,7 +19,7 @@ pub(super) fn content_of(now: &Node, state: &Node) -> Option<Op> {
 /// Commits the operations of a restore. A deleted folder appears with the last commit. Restores in an
 /// existing folder take as few commits as possible.
 pub(super) struct RestoreBatches<'a> {
-    drive: &'a Drive,
+    commits: &'a Commits,
     actor: &'a Actor,
     ops: Vec<Op>,
     folder: Option<RestoredFolder<'a>>,
@@ -33,16 +33,11 @@ struct RestoredFolder<'a> {
     since: Timestamp,
 }
 
-impl Drive {
-    /// Returns since when the contents of a deleted folder were to be restored, if that did not finish.
-    pub(super) fn unfinished_restore(&self, folder: NodeId) -> Result<Option<Timestamp>> {
-        let record = self.catalog().record(RawTable::Restores, &folder.0.to_be_bytes())?;
-        let time = |bytes: Vec<u8>| -> Result<Timestamp> {
-            let bytes = bytes.try_into().map_err(|_| Error::corrupt("invalid record of a restore"))?;
-            Ok(Timestamp(i64::from_be_bytes(bytes)))
-        };
-        record.map(time).transpose()
-    }
+/// Returns since when the contents of a deleted folder were to be restored, if that did not finish.
+pub(super) fn unfinished_restore(catalog: &dyn Catalog, folder: NodeId) -> Result<Option<Timestamp>> {
+    let Some(bytes) = catalog.record(RawTable::Restores, &folder.0.to_be_bytes())? else { return Ok(None) };
+    let bytes = bytes.try_into().map_err(|_| Error::corrupt("invalid record of a restore"))?;
+    Ok(Some(Timestamp(i64::from_be_bytes(bytes))))
 }
 
 impl RestoredFolder<'_> {
@@ -67,8 +62,8 @@ impl RestoredFolder<'_> {
 }
 
 impl<'a> RestoreBatches<'a> {
-    pub(super) fn new(drive: &'a Drive, actor: &'a Actor) -> Self {
-        Self { drive, actor, ops: Vec::new(), folder: None }
+    pub(super) fn new(commits: &'a Commits, actor: &'a Actor) -> Self {
+        Self { commits, actor, ops: Vec::new(), folder: None }
     }
 
     pub(super) fn actor(&self) -> &'a Actor {
@@ -80,8 +75,8 @@ impl<'a> RestoreBatches<'a> {
     pub(super) fn restore_folder(&mut self, folder: NodeId, to: Location, since: Timestamp) -> Result<()> {
         let undelete = Op::Undelete { node: folder, to: to.clone() };
         // A device queues its changes for the server, which does not have drafts.
-        if self.drive.catalog().outbox().is_none() {
-            let steps = DraftFolder::new(self.drive, self.actor, folder);
+        if !self.commits.are_queued() {
+            let steps = DraftFolder::new(self.commits, self.actor, folder);
             self.folder = Some(RestoredFolder { steps, to, since });
         }
         self.push(undelete)
@@ -122,6 +117,6 @@ impl<'a> RestoreBatches<'a> {
         if ops.is_empty() {
             return Ok(());
         }
-        self.drive.commit(self.actor, Vec::new(), ops, durability).map(drop)
+        self.commits.commit(self.actor, Vec::new(), ops, durability).map(drop)
     }
 }

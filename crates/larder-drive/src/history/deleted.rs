@@ -2,7 +2,7 @@
 //! past its end is removed by `drive/purge.rs`, not here.
 
 use crate::drive::tree::is_concurrent_change;
-use crate::{Actor, Drive, is_in_tree, retry_on_conflict};
+use crate::{Actor, History, is_in_tree, retry_on_conflict};
 use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, Result, existing};
 use larder_store::catalog::{Deleted, PAGE, paged};
 use larder_store::{Durability, Expect, Op};
@@ -25,7 +25,7 @@ pub struct DeletedPage {
     pub next: Option<Deleted>,
 }
 
-impl Drive {
+impl History<'_> {
     /// Returns up to `limit` deleted names of the folder at `path` that can be restored, after `after`. If no
     /// folder has that path now, uses the last one that had it. Names that were deleted together with a
     /// folder are listed in that folder.
@@ -108,10 +108,10 @@ impl Drive {
         all.filter(|gone| gone.as_ref().map_or(true, is_own)).last().transpose()
     }
 
-    /// Deletes a name that [`Drive::deleted_in`] returned for good. With a folder, this includes its contents
-    /// and everything that was deleted from it. From then on, no door shows these nodes, not even under a
-    /// former path. The next garbage collection frees their space on the disk. Files that still have a name
-    /// elsewhere stay.
+    /// Deletes a name that [`History::deleted_in`] returned for good. With a folder, this includes its
+    /// contents and everything that was deleted from it. From then on, no door shows these nodes, not even
+    /// under a former path. The next garbage collection frees their space on the disk. Files that still have
+    /// a name elsewhere stay.
     ///
     /// # Errors
     /// `NotFound` if it was restored meanwhile or has left the history; `Unsupported` for a file that still
@@ -124,12 +124,12 @@ impl Drive {
             let what = format!("{} was one of several names of a file that still exists", gone.name);
             return Err(Error::unsupported(what));
         }
-        if self.horizon.at_most(gone.at) < gone.at {
+        if self.commits.unread_until(gone.at) < gone.at {
             let what = format!("a program may still read {}", gone.name);
             return Err(Error::new(ErrorKind::Locked, what).advise("try again later"));
         }
         let expect = vec![Expect::Version(node.id, node.version)];
-        self.commit(actor, expect, vec![Op::Expire { node: node.id }], Durability::Power).map(drop)
+        self.commits.commit(actor, expect, vec![Op::Expire { node: node.id }], Durability::Power).map(drop)
     }
 
     /// Deletes the next thousand deleted nodes of all folders for good, in one commit, after `after`. Returns
@@ -171,7 +171,7 @@ impl Drive {
             let found = self.catalog().all_deleted(after, PAGE)?;
             let mut expect = Vec::new();
             let mut ops = Vec::new();
-            for gone in found.iter().filter(|gone| self.horizon.at_most(gone.at) >= gone.at) {
+            for gone in found.iter().filter(|gone| self.commits.unread_until(gone.at) >= gone.at) {
                 if let Some(Node { id: node, version, .. }) = self.shown_deleted(gone)?
                     && self.was_in(path, gone)?
                 {
@@ -181,7 +181,7 @@ impl Drive {
             }
             let count = ops.len();
             if count > 0 {
-                self.commit(actor, expect, ops, Durability::Power)?;
+                self.commits.commit(actor, expect, ops, Durability::Power)?;
             }
             Ok((count, found.last().cloned()))
         })
@@ -192,7 +192,7 @@ impl Drive {
         if path.is_root() {
             return Ok(true);
         }
-        match existing(self.path_of(gone.parent))? {
+        match existing(self.tree.path_of(gone.parent))? {
             Some(folder) => Ok(path.contains(&folder.join(gone.name.clone()))),
             // The folder is deleted, too. It goes with its contents.
             None => Ok(false),
@@ -201,7 +201,7 @@ impl Drive {
 
     /// Returns the deleted node if it is still deleted, and no rule of the device hides it.
     pub(super) fn shown_deleted(&self, gone: &Deleted) -> Result<Option<Node>> {
-        Ok(self.still_deleted(gone)?.filter(|node| !self.is_hidden(node)))
+        Ok(self.still_deleted(gone)?.filter(|node| !self.tree.is_hidden(node)))
     }
 
     /// Returns the deleted node if it was not restored and is still in the history.
@@ -214,7 +214,7 @@ impl Drive {
         if gone.had_others {
             // The file is, or was deleted, somewhere else.
             let node = self.kept_node(gone.node)?;
-            let now = self.lookup(gone.parent, &gone.name);
+            let now = self.tree.lookup(gone.parent, &gone.name);
             return Ok(node.filter(|node| now.map_or(true, |now| now.id != node.id)));
         }
         let is_gone = |node: &Node| {

@@ -6,7 +6,7 @@
 use super::restore::restorer;
 use super::selection::{DeletionFilter, DeletionSearch};
 use super::tree::TreeRestore;
-use crate::{Actor, Drive, is_in_tree};
+use crate::{Actor, History, is_in_tree};
 use larder_core::{DrivePath, Error, ErrorKind, Location, NodeId, Result, existing};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{Deleted, RawTable, Unlink};
@@ -35,7 +35,7 @@ pub struct RestoredMany {
 /// A deletion to restore, with its path.
 type Selected = (Deleted, DrivePath);
 
-impl Drive {
+impl History<'_> {
     /// Restores all deletions that `filter` selects: of each path the last one. Files that were deleted from
     /// a folder before the folder itself come back, too, if they are selected.
     ///
@@ -48,7 +48,7 @@ impl Drive {
             let before = all.paths.len();
             let mut step: Vec<Selected> = Vec::new();
             let mut problems = Vec::new();
-            let mut search = DeletionSearch::new(self, filter);
+            let mut search = DeletionSearch::new(*self, filter);
             search.each(|found| {
                 step.pop_if(|(_, path)| *path == found.path);
                 if step.len() >= STEP {
@@ -70,13 +70,13 @@ impl Drive {
     /// Restores these deletions.
     ///
     /// # Errors
-    /// Same as [`Drive::undelete_selected`].
+    /// Same as [`History::undelete_selected`].
     pub fn undelete_many(&self, actor: &Actor, deletions: Vec<Deleted>) -> Result<RestoredMany> {
         let mut all = RestoredMany::default();
         let mut problems = Vec::new();
         let mut places: HashMap<DrivePath, Deleted> = HashMap::new();
         for gone in deletions {
-            let Some(folder) = existing(self.path_of(gone.parent))? else {
+            let Some(folder) = existing(self.tree.path_of(gone.parent))? else {
                 let what = format!("the folder of {} is deleted, too: restore it first", gone.name);
                 problems.push((DrivePath::from(vec![gone.name]), Error::not_found(what)));
                 continue;
@@ -102,8 +102,8 @@ impl Drive {
         all: &mut RestoredMany,
         problems: &mut Vec<(DrivePath, Error)>,
     ) -> Result<()> {
-        self.discard_failed();
-        let _hold = self.hold();
+        self.commits.discard_failed();
+        let _hold = self.commits.hold();
         let actor = &restorer(actor);
         let mut parts = vec![step];
         while let Some(mut part) = parts.pop() {
@@ -131,7 +131,7 @@ impl Drive {
 
     fn undelete_together(&self, actor: &Actor, part: &[Selected]) -> Result<RestoredMany> {
         let mut restored = RestoredMany::default();
-        let mut tree = TreeRestore::new(self, actor);
+        let mut tree = TreeRestore::new(*self, actor);
         for (gone, path) in part {
             match tree.top(gone) {
                 Ok(()) => {
@@ -147,7 +147,7 @@ impl Drive {
         Ok(restored)
     }
 
-    /// Records what was restored, for [`Drive::delete_restored`].
+    /// Records what was restored, for [`History::delete_restored`].
     fn note_restored(&self, actor: &Actor, all: RestoredMany) -> Result<RestoredMany> {
         if !all.nodes.is_empty() {
             let records = all.nodes.chunks(RECORDED_MAX);
@@ -167,7 +167,7 @@ impl Drive {
             }
             ops.push(Op::SetRecord { table: RawTable::Settings, key, value });
         }
-        self.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
+        self.commits.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
     }
 
     /// Deletes again what the last restore of many deletions brought back. Returns how many files and folders
@@ -195,7 +195,7 @@ impl Drive {
             return Err(Error::not_found("nothing was restored that could be deleted again"));
         }
         let count = ops.len() as u64;
-        self.commit(actor, expect, ops, Durability::Power)?;
+        self.commits.commit(actor, expect, ops, Durability::Power)?;
         self.record_restored(actor, &[])?;
         Ok(count)
     }
@@ -211,7 +211,7 @@ impl Drive {
             if folders.contains(&above) {
                 return Ok(None);
             }
-            above = self.node(above)?.parent;
+            above = self.tree.node(above)?.parent;
         }
         Ok(node.name.map(|name| (node.parent, name)))
     }

@@ -27,10 +27,10 @@ pub use restore::Restored;
 pub use selection::{DeletionFilter, FoundDeletion};
 pub use states::RestorePoint;
 
-use crate::{Actor, Drive};
+use crate::{Actor, Commits, Drive, Retention, Tree};
 use larder_core::{DrivePath, Error, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::catalog::{OldVersion, versions};
-use larder_store::{Durability, Op};
+use larder_store::{Catalog, Durability, Op};
 use path_nodes::NodeAtPath;
 use states::{States, current_at, is_unchanged};
 use std::collections::HashSet;
@@ -50,7 +50,26 @@ pub struct VersionEntry {
     pub deleted: bool,
 }
 
+/// The earlier versions and the deleted nodes of a drive.
+#[derive(Clone, Copy)]
+pub struct History<'a> {
+    tree: &'a Tree,
+    commits: &'a Commits,
+    retention: &'a Retention,
+}
+
 impl Drive {
+    /// Returns the earlier versions and the deleted nodes.
+    pub fn history(&self) -> History<'_> {
+        History { tree: self.tree(), commits: self.commits(), retention: self.retention() }
+    }
+}
+
+impl<'a> History<'a> {
+    fn catalog(&self) -> &'a dyn Catalog {
+        &**self.tree.catalog()
+    }
+
     /// Returns the states that `path` has and had, the oldest first: at most the newest 2,000. This includes
     /// every node that ever had the path, even if the node or a folder above it was moved or deleted since.
     ///
@@ -81,9 +100,9 @@ impl Drive {
     ///     upload.finish(&actor, target)?;
     /// }
     /// let path = DrivePath::parse("/note")?;
-    /// assert_eq!(drive.versions(&path)?.len(), 2);
+    /// assert_eq!(drive.history().versions(&path)?.len(), 2);
     ///
-    /// let restored = drive.restore(&actor, &path, RestorePoint::Version(1), None)?;
+    /// let restored = drive.history().restore(&actor, &path, RestorePoint::Version(1), None)?;
     /// assert_eq!(drive.reader(&restored.node)?.read(0, usize::MAX)?, "first");
     /// # Ok::<(), larder_core::Error>(())
     /// ```
@@ -92,9 +111,6 @@ impl Drive {
     }
 
     /// Does the same for up to 2,000 states on each side of a wanted one.
-    ///
-    /// # Errors
-    /// Same as [`Drive::versions`].
     pub fn versions_near(&self, path: &DrivePath, wanted: RestorePoint) -> Result<Vec<VersionEntry>> {
         self.states_near(path, wanted).map(States::shown)
     }
@@ -102,10 +118,10 @@ impl Drive {
     /// Returns where the node of a state of `path` is now, if that is another path. It may be long, so lists
     /// need a limit for these paths.
     pub fn moved_to(&self, state: &VersionEntry, path: &DrivePath) -> Option<DrivePath> {
-        self.path_of(state.node.id).ok().filter(|now| now != path)
+        self.tree.path_of(state.node.id).ok().filter(|now| now != path)
     }
 
-    /// Deletes the content that `path` had until `until` for good: all versions that [`Drive::versions`]
+    /// Deletes the content that `path` had until `until` for good: all versions that [`History::versions`]
     /// shows as this one, because they follow one another with the same content. It is gone from the history
     /// at once, and from the disk after a later garbage collection.
     ///
@@ -125,7 +141,7 @@ impl Drive {
             return Err(missing());
         }
         let ops = purged.into_iter().map(|version| Op::ExpireVersion { node: file, version }).collect();
-        self.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
+        self.commits.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
     }
 
     /// Returns the `wanted` versions of a file, and those next to them with the same content: former paths of
@@ -217,7 +233,7 @@ impl Drive {
     /// Returns since when a node is known to have had its oldest recorded state. Before the history begins, a
     /// file may have had another content.
     fn known_since(&self, first: &Node) -> Timestamp {
-        let begins = Timestamp(self.accepted_now().0.saturating_sub(self.history_ns()));
+        let begins = Timestamp(self.retention.accepted_now().0.saturating_sub(self.retention.history_ns()));
         if first.is_file() { first.btime.max(first.ctime.min(begins)) } else { first.btime }
     }
 }

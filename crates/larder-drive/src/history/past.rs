@@ -1,7 +1,7 @@
 //! Folders as they were, and the moments at which something changed. Nothing here changes the drive.
 
 use super::states::RestorePoint;
-use crate::Drive;
+use crate::History;
 use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::DirEntry;
 use larder_store::catalog::{Author, PAGE, paged};
@@ -32,7 +32,7 @@ pub struct Moment {
     pub by: Author,
 }
 
-impl Drive {
+impl History<'_> {
     /// Returns who made the change of the history that has this time: that of a deletion, or the start of a
     /// version. On a device, only its server knows that.
     pub fn author_at(&self, time: Timestamp) -> Result<Author> {
@@ -100,10 +100,7 @@ impl Drive {
     }
 
     /// Returns all entries that a folder had at `time`, by name.
-    ///
-    /// # Errors
-    /// Same as [`Drive::list_at`].
-    pub fn entries_at(&self, folder: NodeId, time: Timestamp) -> impl Iterator<Item = Result<DirEntry>> {
+    pub fn entries_at(self, folder: NodeId, time: Timestamp) -> impl Iterator<Item = Result<DirEntry>> {
         let mut next = Some(None);
         let pages = std::iter::from_fn(move || {
             let after: Option<Name> = next.take()?;

@@ -1,7 +1,7 @@
 //! Finds the nodes that have or had a path: the present one, deleted ones, and those that were moved away,
 //! directly or with a folder above them.
 
-use crate::{Drive, is_purged};
+use crate::{History, is_purged};
 use larder_core::{DrivePath, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::{Arrival, OldVersion, PAGE, paged};
 use std::collections::VecDeque;
@@ -68,7 +68,7 @@ impl NodeAtPath {
     }
 }
 
-impl Drive {
+impl History<'_> {
     /// Returns the nodes that have or had `path`, as far back as the history goes, once for each period. The
     /// node that has it now comes last.
     pub(super) fn nodes_at(&self, path: &DrivePath) -> Result<Vec<NodeAtPath>> {
@@ -104,7 +104,7 @@ impl Drive {
         let moved = moved.map(|former| former.map(|former| lost(former.node, former.until)));
         let mut found = Vec::from(nearest(deleted, time)?);
         found.extend(nearest(moved, time)?);
-        match self.lookup(folder, name) {
+        match self.tree.lookup(folder, name) {
             Ok(node) => found.push(NodeAtPath::always(node.id)),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
             Err(error) => return Err(error),
@@ -176,7 +176,7 @@ fn nearest(lost: impl Iterator<Item = Result<NodeAtPath>>, time: Timestamp) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Actor, Clock, Door, DriveParts, DriveSettings};
+    use crate::{Actor, Clock, Door, Drive, DriveParts, DriveSettings};
     use larder_store::KvCatalog;
     use larder_store::catalog::Unlink;
     use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -206,7 +206,8 @@ mod tests {
             removed.expect("the folder is removed");
         }
         for (node, time) in times.into_iter().step_by(PATH_NODES_MAX / 2) {
-            let found = drive.nodes_named(NodeId::ROOT, &name, time).expect("the history is readable");
+            let found =
+                drive.history().nodes_named(NodeId::ROOT, &name, time).expect("the history is readable");
             assert!(found.len() <= PATH_NODES_MAX, "{} nodes", found.len());
             assert!(found.iter().any(|at_path| at_path.node == node), "that of {time:?}");
         }

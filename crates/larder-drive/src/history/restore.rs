@@ -5,12 +5,13 @@ use super::VersionEntry;
 use super::batches::content_of;
 use super::states::{RestorePoint, current_at};
 use super::tree::{RestoreScope, TreeRestore};
-use crate::{Actor, Drive};
-use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result};
+use crate::drive::copy::PastEntries;
+use crate::{Actor, Copier, CopyDepth, History};
+use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp};
 use larder_store::Op;
 use larder_store::catalog::{Deleted, PAGE, paged};
 
-/// Result of [`Drive::restore`].
+/// Result of [`History::restore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
     /// The restored node.
@@ -35,7 +36,7 @@ struct RestoreRequest<'a> {
     to: Option<&'a DrivePath>,
 }
 
-impl Drive {
+impl History<'_> {
     /// Restores an earlier state of `path`, at the same path or at `to`. A replaced node stays in the
     /// history.
     ///
@@ -69,24 +70,24 @@ impl Drive {
         if self.is_repeated(actor)? {
             return self.restored_before(to.unwrap_or(path).clone());
         }
-        self.discard_failed();
-        let _hold = self.hold();
+        self.commits.discard_failed();
+        let _hold = self.commits.hold();
         let op_id = actor.op_id;
         let actor = &restorer(actor);
         let chosen = self.state_to_restore(path, which)?;
         let request = RestoreRequest { chosen: &chosen, which, path, to };
         let target = self.target(path, to)?;
-        let occupant = self.lookup(target.0, &target.1).ok();
-        let mut tree = TreeRestore::new(self, actor);
+        let occupant = self.tree.lookup(target.0, &target.1).ok();
+        let mut tree = TreeRestore::new(*self, actor);
         let id = match occupant {
             Some(occupant) => self.restore_over(&mut tree, &request, &occupant)?,
             None => self.restore_to(&mut tree, &request, target)?,
         };
         let (members, left) = tree.finish(op_id)?;
-        Ok(Restored { node: self.node(id)?, path: to.unwrap_or(path).clone(), members, left })
+        Ok(Restored { node: self.tree.node(id)?, path: to.unwrap_or(path).clone(), members, left })
     }
 
-    /// Returns the state of `path` that [`Drive::restore`] brings back.
+    /// Returns the state of `path` that [`History::restore`] brings back.
     ///
     /// # Errors
     /// `NotFound` if there is no such state; errors from the catalog.
@@ -95,9 +96,9 @@ impl Drive {
         choose(&entries, which).cloned().ok_or_else(|| self.no_such_version(path, which))
     }
 
-    /// Restores a name that [`Drive::deleted_in`] returned, to its folder or as `to`, with the nodes that
+    /// Restores a name that [`History::deleted_in`] returned, to its folder or as `to`, with the nodes that
     /// were deleted with it. Nothing is replaced. An idempotency key has the same effect as for
-    /// [`Drive::restore`].
+    /// [`History::restore`].
     ///
     /// # Errors
     /// `NotFound` if it was restored meanwhile, has left the history, or has no folder any more; `Exists` if
@@ -105,28 +106,28 @@ impl Drive {
     pub fn undelete(&self, actor: &Actor, gone: &Deleted, to: Option<&DrivePath>) -> Result<Restored> {
         let path = match to {
             Some(to) => Ok(to.clone()),
-            None => self.path_of(gone.parent).map(|folder| folder.join(gone.name.clone())),
+            None => self.tree.path_of(gone.parent).map(|folder| folder.join(gone.name.clone())),
         };
         if self.is_repeated(actor)? {
             return self.restored_before(path?);
         }
-        self.discard_failed();
-        let _hold = self.hold();
+        self.commits.discard_failed();
+        let _hold = self.commits.hold();
         let op_id = actor.op_id;
         let actor = &restorer(actor);
         let node = self.still_deleted(gone)?;
         let node = node.ok_or_else(|| Error::not_found(format!("{} is no longer deleted", gone.name)))?;
         let path = path.map_err(|error| without_folder(gone, error))?;
         let target = self.target(&path, to)?;
-        if self.lookup(target.0, &target.1).is_ok() {
+        if self.tree.lookup(target.0, &target.1).is_ok() {
             return Err(Error::exists(format!("{path} already exists")).advise("choose another path"));
         }
         let ended = VersionEntry { number: 0, node, since: gone.at, until: Some(gone.at), deleted: true };
         let request = RestoreRequest { chosen: &ended, which: RestorePoint::Latest, path: &path, to };
-        let mut tree = TreeRestore::new(self, actor);
+        let mut tree = TreeRestore::new(*self, actor);
         let id = self.restore_to(&mut tree, &request, target)?;
         let (members, left) = tree.finish(op_id)?;
-        Ok(Restored { node: self.node(id)?, path, members, left })
+        Ok(Restored { node: self.tree.node(id)?, path, members, left })
     }
 
     /// Returns true if a restore with the idempotency key of `actor` was made.
@@ -135,19 +136,19 @@ impl Drive {
     }
 
     fn restored_before(&self, path: DrivePath) -> Result<Restored> {
-        Ok(Restored { node: self.resolve(&path)?, path, members: 0, left: 0 })
+        Ok(Restored { node: self.tree.resolve(&path)?, path, members: 0, left: 0 })
     }
 
     /// Returns the error for a missing version, with a hint if the file was moved here, or if the file or
     /// folder was not deleted.
     fn no_such_version(&self, path: &DrivePath, which: RestorePoint) -> Error {
-        let present = self.resolve(path).ok().filter(|_| which == RestorePoint::Latest);
+        let present = self.tree.resolve(path).ok().filter(|_| which == RestorePoint::Latest);
         if present.as_ref().is_some_and(Node::is_folder) {
             return Error::not_found(format!("the folder {path} was not deleted"))
                 .advise("name a deleted file in it, or a time at which it had other contents");
         }
         let was_moved = || -> Result<bool> {
-            let node = self.resolve(path)?;
+            let node = self.tree.resolve(path)?;
             let Some(name) = node.name else { return Ok(false) };
             let place = (node.parent, name);
             let mut arrivals = paged(|last| self.catalog().arrivals(&place, last, PAGE));
@@ -169,7 +170,7 @@ impl Drive {
     fn target(&self, path: &DrivePath, to: Option<&DrivePath>) -> Result<Location> {
         let place = to.unwrap_or(path);
         let (parent, name) = place.split().ok_or_else(|| Error::invalid("the root has no versions"))?;
-        let folder = self.resolve(&parent).map_err(|error| match (error.kind(), to) {
+        let folder = self.tree.resolve(&parent).map_err(|error| match (error.kind(), to) {
             (ErrorKind::NotFound, None) => Error::not_found(format!(
                 "{parent} does not exist: restore that folder first, or choose another path with --to"
             )),
@@ -253,6 +254,20 @@ impl Drive {
             tree.content(copy.id, &chosen.node)?;
         }
         Ok(copy.id)
+    }
+
+    /// Restores a node that still exists elsewhere: copies it, as it was at `time` if there is one.
+    pub(super) fn restore_copy(
+        &self,
+        actor: &Actor,
+        source: NodeId,
+        to: Location,
+        time: Option<Timestamp>,
+    ) -> Result<Node> {
+        let past = time.map(|time| -> PastEntries<'_> {
+            Box::new(move |folder| Box::new(self.entries_at(folder, time)))
+        });
+        Copier::new(self.tree, self.commits, actor).restoring(past).copy(source, CopyDepth::Infinity, to)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds deletions in a whole project, by place, time and author.
 
 use super::deleted::DeletedEntry;
-use crate::{Drive, is_in_tree};
+use crate::{History, is_in_tree};
 use larder_core::{DrivePath, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::{Author, Deleted, PAGE};
 use std::collections::HashMap;
@@ -46,7 +46,7 @@ impl FoundDeletion {
 
 /// A search for deletions. It remembers what many of them have in common.
 pub(super) struct DeletionSearch<'a> {
-    drive: &'a Drive,
+    history: History<'a>,
     filter: &'a DeletionFilter,
     /// Who made the commits of some times.
     authors: HashMap<Timestamp, Author>,
@@ -55,8 +55,8 @@ pub(super) struct DeletionSearch<'a> {
 }
 
 impl<'a> DeletionSearch<'a> {
-    pub(super) fn new(drive: &'a Drive, filter: &'a DeletionFilter) -> Self {
-        Self { drive, filter, authors: HashMap::new(), folder: None }
+    pub(super) fn new(history: History<'a>, filter: &'a DeletionFilter) -> Self {
+        Self { history, filter, authors: HashMap::new(), folder: None }
     }
 
     /// Calls `visit` for the selected deletions that can be restored, by folder, then by name, oldest first.
@@ -64,7 +64,7 @@ impl<'a> DeletionSearch<'a> {
     pub(super) fn each(&mut self, mut visit: impl FnMut(FoundDeletion) -> Result<()>) -> Result<()> {
         let mut after = None;
         loop {
-            let page = self.drive.catalog().all_deleted(after.as_ref(), PAGE)?;
+            let page = self.history.catalog().all_deleted(after.as_ref(), PAGE)?;
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.clone());
             for gone in page {
@@ -91,7 +91,7 @@ impl<'a> DeletionSearch<'a> {
         if !path.is_root() && !path.contains(&at) {
             return Ok(None);
         }
-        let node = self.drive.shown_deleted(&gone)?;
+        let node = self.history.shown_deleted(&gone)?;
         Ok(node.map(|node| FoundDeletion { entry: DeletedEntry { gone, node }, path: at, by: author }))
     }
 
@@ -99,7 +99,7 @@ impl<'a> DeletionSearch<'a> {
         if let Some(author) = self.authors.get(&at) {
             return Ok(author.clone());
         }
-        let author = self.drive.author_at(at)?;
+        let author = self.history.author_at(at)?;
         if self.authors.len() >= PAGE {
             self.authors.clear();
         }
@@ -114,14 +114,14 @@ impl<'a> DeletionSearch<'a> {
         {
             return Ok(path.clone());
         }
-        let exists = existing(is_in_tree(self.drive.catalog(), folder))?.unwrap_or_default();
-        let path = if exists { existing(self.drive.path_of(folder))? } else { None };
+        let exists = existing(is_in_tree(self.history.catalog(), folder))?.unwrap_or_default();
+        let path = if exists { existing(self.history.tree.path_of(folder))? } else { None };
         self.folder = Some((folder, path.clone()));
         Ok(path)
     }
 }
 
-impl Drive {
+impl History<'_> {
     /// Returns the newest `limit` deletions that `filter` selects, newest first. With `before`, those before
     /// that deletion. Each call reads all deletions of the project.
     ///
@@ -138,7 +138,7 @@ impl Drive {
             found.sort_unstable_by_key(|found| std::cmp::Reverse(found.order()));
             found.truncate(limit);
         };
-        DeletionSearch::new(self, filter).each(|found| {
+        DeletionSearch::new(*self, filter).each(|found| {
             if before.is_none_or(|before| found.order() < before) {
                 newest.push(found);
                 if newest.len() > 2 * limit.max(PAGE) {

@@ -7,7 +7,7 @@ use larder_core::Timestamp;
 /// How many states are kept before the wanted one, and how many after it. No page of a list is longer.
 const KEPT_MAX: usize = 2000;
 
-/// Selects the state that [`Drive::restore`](crate::Drive::restore) brings back.
+/// Selects the state that [`History::restore`](crate::History::restore) brings back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestorePoint {
     /// The newest state that is not the current one.

@@ -1,8 +1,8 @@
 //! Restores the contents of a folder. A folder that was deleted in one step still has its contents. If
 //! `rm -r` emptied it first, `deletion_run` finds out which deletions belong together.
 
-use super::batches::{RestoreBatches, content_of};
-use crate::{Actor, Drive};
+use super::batches::{RestoreBatches, content_of, unfinished_restore};
+use crate::{Actor, History};
 use larder_core::{Error, Location, Name, Node, NodeId, OpId, Result, Timestamp, existing};
 use larder_store::Op;
 use larder_store::catalog::{Deleted, PAGE, paged};
@@ -30,11 +30,11 @@ impl RestoreScope {
     }
 }
 
-impl Drive {
+impl History<'_> {
     /// Returns the time of the deletion that ended with the folder `top`. It begins after the last pause in
     /// which nothing below the folder was deleted.
     pub(super) fn deletion_run(&self, top: &Node) -> Result<RestoreScope> {
-        if let Some(start) = self.unfinished_restore(top.id)? {
+        if let Some(start) = unfinished_restore(self.catalog(), top.id)? {
             return Ok(RestoreScope::Rest(start));
         }
         let end = self.last_deletion(top)?.map_or(top.ctime, |gone| gone.at);
@@ -78,7 +78,7 @@ impl Drive {
 
 /// A restore in progress.
 pub(super) struct TreeRestore<'a> {
-    drive: &'a Drive,
+    history: History<'a>,
     batches: RestoreBatches<'a>,
     /// Deleted names of files that had others, with the state that each gets.
     links: Vec<(Deleted, Node)>,
@@ -87,8 +87,14 @@ pub(super) struct TreeRestore<'a> {
 }
 
 impl<'a> TreeRestore<'a> {
-    pub(super) fn new(drive: &'a Drive, actor: &'a Actor) -> Self {
-        Self { drive, batches: RestoreBatches::new(drive, actor), links: Vec::new(), members: 0, left: 0 }
+    pub(super) fn new(history: History<'a>, actor: &'a Actor) -> Self {
+        Self {
+            history,
+            batches: RestoreBatches::new(history.commits, actor),
+            links: Vec::new(),
+            members: 0,
+            left: 0,
+        }
     }
 
     pub(super) fn actor(&self) -> &'a Actor {
@@ -118,8 +124,8 @@ impl<'a> TreeRestore<'a> {
     /// `NotFound` if it was restored meanwhile or has left the history; `Exists` if the name is taken.
     pub(super) fn top(&mut self, gone: &Deleted) -> Result<()> {
         let missing = || Error::not_found(format!("{} is no longer deleted", gone.name));
-        let node = self.drive.still_deleted(gone)?.ok_or_else(missing)?;
-        let scope = if node.is_folder() { Some(self.drive.deletion_run(&node)?) } else { None };
+        let node = self.history.still_deleted(gone)?.ok_or_else(missing)?;
+        let scope = if node.is_folder() { Some(self.history.deletion_run(&node)?) } else { None };
         if !self.restore_name(gone.clone(), node, &mut Vec::new())? {
             return Err(Error::exists(format!("{} exists again", gone.name)));
         }
@@ -128,7 +134,7 @@ impl<'a> TreeRestore<'a> {
 
     /// Gives a file the content of `state`.
     pub(super) fn content(&mut self, file: NodeId, state: &Node) -> Result<()> {
-        let now = self.drive.catalog().node(file)?;
+        let now = self.history.catalog().node(file)?;
         content_of(&now, state).map_or(Ok(()), |op| self.batches.push(op))
     }
 
@@ -149,7 +155,7 @@ impl<'a> TreeRestore<'a> {
                     self.restore_deleted_between(folder, (whole == 0).then_some((start, end)), &mut folders)?;
                 }
                 RestoreScope::Rest(start) => {
-                    for entry in self.drive.entries(folder) {
+                    for entry in self.history.tree.entries(folder) {
                         let node = entry?.node;
                         self.members += 1;
                         folders.extend(node.is_folder().then_some(node.id));
@@ -163,15 +169,15 @@ impl<'a> TreeRestore<'a> {
     }
 
     fn count(&self, folder: NodeId) -> Result<u64> {
-        self.drive.entries(folder).try_fold(0, |count, entry| entry.map(|_| count + 1))
+        self.history.tree.entries(folder).try_fold(0, |count, entry| entry.map(|_| count + 1))
     }
 
     /// Handles the present contents of the folder: files get the content that their name had then, even if it
     /// belonged to another file.
     fn restore_present(&mut self, folder: NodeId, time: Timestamp, folders: &mut Vec<NodeId>) -> Result<()> {
-        for entry in self.drive.entries(folder) {
+        for entry in self.history.tree.entries(folder) {
             let entry = entry?;
-            let Some(then) = self.drive.state_at(folder, &entry.name, time)? else { continue };
+            let Some(then) = self.history.state_at(folder, &entry.name, time)? else { continue };
             if entry.node.is_folder() {
                 folders.extend((then.node.id == entry.node.id).then_some(entry.node.id));
             } else if let Some(op) = content_of(&entry.node, &then.node) {
@@ -189,14 +195,14 @@ impl<'a> TreeRestore<'a> {
         time: Timestamp,
         folders: &mut Vec<NodeId>,
     ) -> Result<()> {
-        let drive = self.drive;
+        let history = self.history;
         let mut back = Vec::new();
         let mut left = 0;
         let mut then: Option<(Name, Option<Node>)> = None;
-        drive.each_deleted(folder, |gone, _| {
+        history.each_deleted(folder, |gone, _| {
             left += 1;
             if then.as_ref().is_none_or(|(name, _)| *name != gone.name) {
-                let state = drive.state_at(folder, &gone.name, time)?;
+                let state = history.state_at(folder, &gone.name, time)?;
                 then = Some((gone.name.clone(), state.map(|state| state.node)));
             }
             if let Some((_, state)) = &mut then
@@ -222,7 +228,7 @@ impl<'a> TreeRestore<'a> {
     ) -> Result<()> {
         let mut back: Vec<(Deleted, Node)> = Vec::new();
         let mut left = 0;
-        self.drive.each_deleted(folder, |gone, node| {
+        self.history.each_deleted(folder, |gone, node| {
             left += 1;
             if time.is_some_and(|(start, end)| (start..=end).contains(&gone.at)) {
                 // Sorted by name, the oldest first.
@@ -240,7 +246,7 @@ impl<'a> TreeRestore<'a> {
 
     /// Restores a deleted name with the content of `state`. Returns false if the name is taken.
     fn restore_name(&mut self, gone: Deleted, state: Node, folders: &mut Vec<NodeId>) -> Result<bool> {
-        if existing(self.drive.catalog().lookup(gone.parent, &gone.name))?.is_some() {
+        if existing(self.history.catalog().lookup(gone.parent, &gone.name))?.is_some() {
             return Ok(false);
         }
         self.members += 1;
@@ -268,7 +274,7 @@ impl<'a> TreeRestore<'a> {
         links.sort_by_key(|(gone, _)| gone.node);
         let mut undeleted = None;
         for (gone, state) in links {
-            let now = self.drive.catalog().node(gone.node)?;
+            let now = self.history.catalog().node(gone.node)?;
             if undeleted == Some(now.id) || (now.nlink > 0 && content_of(&now, &state).is_none()) {
                 self.batches.push(Op::Link { node: now.id, parent: gone.parent, name: gone.name })?;
             } else if now.nlink == 0 {
@@ -276,7 +282,7 @@ impl<'a> TreeRestore<'a> {
                 self.undelete(gone, &state)?;
             } else {
                 // Its other names lead to a newer content, which stays.
-                let copy = self.drive.restore_copy(self.actor(), now.id, (gone.parent, gone.name), None)?;
+                let copy = self.history.restore_copy(self.actor(), now.id, (gone.parent, gone.name), None)?;
                 self.content(copy.id, &state)?;
             }
         }

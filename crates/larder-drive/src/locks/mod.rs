@@ -36,6 +36,7 @@ pub struct LockRequest {
 }
 
 /// The locks of a drive.
+#[derive(Clone)]
 pub struct Locks {
     catalog: Arc<dyn Catalog>,
     chunks: Arc<dyn ChunkStore>,
@@ -54,9 +55,9 @@ impl Locks {
         Self { catalog, chunks, clock, random, busy, commits: Arc::default() }
     }
 
-    /// Returns the same locks for a view of the drive, whose `parts` have another catalog.
-    pub(crate) fn for_view(&self, parts: DriveParts) -> Self {
-        Self { commits: self.commits.clone(), ..Self::new(parts, self.busy.clone()) }
+    /// Returns the same locks for a view of the drive, which has another catalog.
+    pub(crate) fn for_view(&self, catalog: Arc<dyn Catalog>) -> Self {
+        Self { catalog, ..self.clone() }
     }
 
     /// Loads the locks that an earlier process has left. In the same boot, their time runs on. After another

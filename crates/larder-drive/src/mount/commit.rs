@@ -128,7 +128,7 @@ impl WorkingFile {
             return Ok(false);
         }
         // Pin before the check, so that versions that are current then are not purged.
-        let hold = self.shared.drive.hold();
+        let hold = self.shared.drive.commits().hold();
         if self.is_removed()? {
             return Ok(false);
         }
@@ -217,7 +217,7 @@ impl WorkingFile {
         if !catalog.node(node.parent).is_ok_and(|folder| folder.nlink > 0) {
             node.parent = NodeId::ROOT;
             // The rules of this device may hide the old name there.
-            first = first.max(u32::from(self.shared.drive.is_hidden(&node)));
+            first = first.max(u32::from(self.shared.drive.tree().is_hidden(&node)));
         }
         for number in first..=NAMES_MAX {
             let free = if number == 0 { name.clone() } else { numbered(&name, number)? };
@@ -302,12 +302,12 @@ impl WorkingFile {
             let content = content(self.mtime_after(snapshot.mtime));
             let ops = self.shown_ctime()?.into_iter().chain(revival).chain(held).chain([content]).collect();
             // Locks were checked when the file was opened for writing, and none can be taken since.
-            match self.shared.drive.commit_unchecked(&actor, Vec::new(), ops, durability) {
+            match self.shared.drive.commits().commit_unchecked(&actor, Vec::new(), ops, durability) {
                 Ok(committed) => {
                     self.live.lock().published();
                     if is_revived {
                         // The kernel does not expect this name, because no process created it.
-                        self.shared.drive.notify(&committed.changes);
+                        self.shared.drive.subscribers().notify(&committed.changes);
                     }
                     return Ok(true);
                 }

@@ -337,7 +337,7 @@ impl WorkingFile {
         };
         let BackingStore::Chunk { id, .. } = last.backing else { return Ok(false) };
         let size = data.size;
-        let body = unlocked(data, || self.held(|of| self.shared.drive.chunk(of, &id)));
+        let body = unlocked(data, || self.held(|of| self.shared.drive.contents().chunk(of, &id)));
         if data.stream.is_none() && data.size == size && data.last_chunk() == Some(last) {
             data.stream = match body {
                 Err(error) if lacks_content(&error) => AppendStream::new(&budget, size, &[]),

@@ -37,7 +37,7 @@ impl Mount {
         self.drive.commit(actor, Vec::new(), ops, Durability::Process)?;
         let busy = flags.change().then(|| self.drive.files_in_use());
         let file = self.table.open(id, busy, || {
-            let hold = self.drive.hold();
+            let hold = self.drive.commits().hold();
             let node = match self.drive.catalog().node(id) {
                 // Removed while it was a draft. Its creator still gets it open, even without the name.
                 Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -126,7 +126,7 @@ impl Mount {
 
     fn working_file(&self, id: NodeId) -> Result<Arc<WorkingFile>> {
         // Pin before the node is read, so that its version cannot be purged.
-        let hold = self.drive.hold();
+        let hold = self.drive.commits().hold();
         let node = self.drive.catalog().node(id)?;
         if !node.is_file() {
             let kind = if node.is_folder() { ErrorKind::IsADirectory } else { ErrorKind::Invalid };
@@ -298,6 +298,6 @@ impl Mount {
         let head = node.head().cloned().unwrap_or_default();
         let op = Op::SetContent { node: node.id, head, mtime: node.mtime, interim: None, base: None };
         let actor = Actor::of_mount(self.shared.mount, 0, 0);
-        self.drive.commit_unchecked(&actor, expect, vec![op], Durability::Process).map(drop)
+        self.drive.commits().commit_unchecked(&actor, expect, vec![op], Durability::Process).map(drop)
     }
 }

@@ -101,7 +101,7 @@ impl IdBlocks {
         let value = Some(blocks.iter().flat_map(|block| block.to_be_bytes()).collect());
         let ops = vec![Op::SetRecord { table: RawTable::Settings, key: INODE_BLOCKS.to_vec(), value }];
         let actor = Actor::new(Door::Mount, 0, 0, "");
-        drive.commit_unchecked(&actor, Vec::new(), ops, Durability::Power).map(drop)
+        drive.commits().commit_unchecked(&actor, Vec::new(), ops, Durability::Power).map(drop)
     }
 }
 

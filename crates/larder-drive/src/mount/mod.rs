@@ -239,19 +239,19 @@ impl Drive {
                 file.live.lock().set_elsewhere(attrs);
             }
         };
-        let changes = self.subscribers.add(Box::new(mark), None, Some(Box::new(expect_attrs)));
+        let changes = self.subscribers().add(Box::new(mark), None, Some(Box::new(expect_attrs)));
         let saving = Arc::downgrade(&table);
         self.unsaved()
             .add_retry(Box::new(move || saving.upgrade().inspect(|table| table.retry_unsaved()).is_some()));
         let holding = Arc::downgrade(&table);
         let forget_manifests = move || holding.upgrade().iter().for_each(|table| table.forget_manifests());
-        let place = unnamed_file::place(&self.settings);
+        let place = unnamed_file::place(self.settings());
         let shared = Arc::new(SharedMountState {
             drive: self.clone(),
             mount: changes.number,
             is_mirror: self.catalog().outbox().is_some(),
             budget: Arc::new(Budget::new(MEMORY_MAX_BYTES)),
-            manifest_budget: Arc::new(Budget::new(self.settings.manifests_bytes)),
+            manifest_budget: Arc::new(Budget::new(self.settings().manifests_bytes)),
             forget_manifests: Box::new(forget_manifests),
             place,
             queue,
@@ -269,6 +269,6 @@ impl Mount {
 
     /// Returns the used and available space. Source: statvfs(3).
     pub fn stats(&self) -> Result<Usage> {
-        self.drive.usage()
+        self.drive.quota().usage()
     }
 }

@@ -96,7 +96,7 @@ impl WorkingFile {
                 continue;
             }
             let pages = unlocked(&mut data, || {
-                self.held(|of| self.shared.drive.pages(of, &manifest, range, context))
+                self.held(|of| self.shared.drive.contents().pages(of, &manifest, range, context))
             });
             // The lock was released: there may be another version now, or more of its pages.
             drop(manifest);

@@ -5,7 +5,7 @@ use super::data::layer::{BackingStore, Fragment};
 use super::file::{OpenFileGuard, WorkingFile};
 use super::{Handle, Mount};
 use crate::drive::content::ChunkUse;
-use crate::drive::read::ZEROS;
+use crate::drive::content::ZEROS;
 use crate::fetch::{Bodies, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
 use bytes::Bytes;
 use larder_core::{Error, NodeId, Result};
@@ -96,7 +96,7 @@ impl PartialRead {
         let soon = std::mem::take(&mut self.soon);
         let wanted = MissingChunks { of: self.of, chunks, soon, context };
         let finish = move |bodies: Result<Bodies>| answer(bodies.and_then(|bodies| self.finish(&bodies)));
-        let fetch = drive.fetch.get().expect("a drive that fetches nothing lacks nothing");
+        let fetch = drive.contents().fetch().expect("a drive that fetches nothing lacks nothing");
         fetch.request(wanted, Box::new(finish));
     }
 
@@ -108,7 +108,7 @@ impl PartialRead {
             ReadPart::Missing(fragment) => {
                 let id = fragment.chunk().expect("only chunks are missing");
                 let body = bodies.get(&id).expect("a read gets all of its chunks");
-                if let Some(fetch) = drive.fetch.get() {
+                if let Some(fetch) = drive.contents().fetch() {
                     fetch.arrived(&id, fragment.len as usize);
                 }
                 part_of(body, &fragment)
@@ -123,7 +123,7 @@ impl WorkingFile {
         let data = self.ready_in(&range, context)?;
         let mut read = self.gather(data, range)?;
         let chunks = std::mem::take(&mut read.missing);
-        let Some(fetch) = self.shared.drive.fetch.get().filter(|_| !chunks.is_empty()) else {
+        let Some(fetch) = self.shared.drive.contents().fetch().filter(|_| !chunks.is_empty()) else {
             return self.complete(read, context);
         };
         let wanted = |of| MissingChunks { of, chunks: chunks.clone(), soon: read.soon.clone(), context };
@@ -146,7 +146,7 @@ impl WorkingFile {
     fn complete(&self, mut read: PartialRead, context: ReadContext) -> Result<Vec<Bytes>> {
         let soon = std::mem::take(&mut read.soon);
         if !soon.is_empty() {
-            self.shared.drive.read_ahead(read.of, soon, context);
+            self.shared.drive.contents().read_ahead(read.of, soon, context);
         }
         read.finish(&Bodies::new())
     }
@@ -172,7 +172,7 @@ impl WorkingFile {
             }
             _ => Default::default(),
         };
-        let has_soon = offset < end && self.shared.drive.fetch.get().is_some();
+        let has_soon = offset < end && self.shared.drive.contents().fetch().is_some();
         let soon = if has_soon { self.soon(&data, offset..end) } else { Chunks::new() };
         let file = self.clone();
         let lease = data.lease.clone();
@@ -215,7 +215,7 @@ impl WorkingFile {
         match fragment.chunk() {
             None => out.extend(zeros(fragment.len)),
             Some(id) => {
-                let body = self.held(|of| self.shared.drive.chunk(of, &id))?;
+                let body = self.held(|of| self.shared.drive.contents().chunk(of, &id))?;
                 out.push(part_of(&body, &fragment)?);
             }
         }
@@ -228,7 +228,7 @@ impl PartialRead {
     fn add(&mut self, fragment: Fragment) -> Result<()> {
         let Some(id) = fragment.chunk() else { return Ok(()) };
         let usage = ChunkUse { bytes: fragment.len as usize, keeps: !fragment.is_whole_chunk() };
-        match self.file.shared.drive.chunk_here(self.of, &id, usage)? {
+        match self.file.shared.drive.contents().chunk_here(self.of, &id, usage)? {
             Some(body) => self.parts.push(ReadPart::Bytes(part_of(&body, &fragment)?)),
             None => {
                 add(&mut self.missing, &fragment);

@@ -58,7 +58,7 @@ impl WorkingFile {
     pub fn renew_hold(&self) {
         let catalog = self.shared.drive.catalog();
         // Pin before the checks, so that the versions that they find are not purged.
-        let hold = self.shared.drive.hold();
+        let hold = self.shared.drive.commits().hold();
         // A file that is in use now has another chance later.
         let Some(data) = self.data.try_lock() else { return };
         let is_current = !self.replaced.load(Ordering::Acquire)
@@ -164,7 +164,7 @@ impl Mount {
     /// Opens content that was replaced and closed after the caller looked up its name.
     fn reopen(&self, inode: Inode, node: Node) -> Result<Arc<WorkingFile>> {
         // Pin before the check, so that a version that is in the history then is not purged.
-        let hold = self.drive.hold();
+        let hold = self.drive.commits().hold();
         // A device needs no check: it requests the chunks of a version from its server.
         if !self.drive.fetches() {
             // Read the node first, because its content may become a version.

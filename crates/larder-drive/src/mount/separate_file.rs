@@ -102,7 +102,7 @@ impl WorkingFile {
                 base: None,
             };
             let expect = vec![Expect::Version(copy.id, copy.version)];
-            match self.shared.drive.commit_unchecked(&actor, expect, vec![op], durability) {
+            match self.shared.drive.commits().commit_unchecked(&actor, expect, vec![op], durability) {
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
                 done => return done.map(|committed| self.published_to(copy.id, &committed)),
             }
@@ -117,7 +117,7 @@ impl WorkingFile {
         let writing = self.shared.drive.files_in_use().writing(copy);
         *self.copy_writing.lock() = Some(writing);
         // The kernel has another inode for this file, and no process requested this change there.
-        self.shared.drive.notify(&committed.changes);
+        self.shared.drive.subscribers().notify(&committed.changes);
     }
 
     /// Returns the separate file that has the version `was`, if there is one. If this file was in conflict
@@ -162,7 +162,9 @@ impl WorkingFile {
         let id = catalog.new_id()?;
         // On a server, the unchanged chunks may be only on a device.
         let drive = &self.shared.drive;
-        drive.hold_made(head, || Ok(drive.held_in(self.id)?.map_or_else(Vec::new, |held| held.holders)))?;
+        drive.held().hold_made(head, || {
+            Ok(drive.held().newest_in(self.id)?.map_or_else(Vec::new, |held| held.holders))
+        })?;
         for number in 1..=NAMES_MAX {
             let name = numbered(&name, number)?;
             let new = NewNode {
@@ -184,7 +186,7 @@ impl WorkingFile {
                     Conflict { theirs, ours: id, over: ConflictSubject::Content, at, old: None }.noted(),
                 );
             }
-            match self.shared.drive.commit_unchecked(&actor, Vec::new(), ops, durability) {
+            match self.shared.drive.commits().commit_unchecked(&actor, Vec::new(), ops, durability) {
                 Err(error) if error.kind() == ErrorKind::Exists => {}
                 done => return done.map(|committed| SeparateFile { id, name, committed }),
             }

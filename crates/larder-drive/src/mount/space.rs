@@ -112,7 +112,7 @@ impl WorkingFile {
             let needed = data.holes_in(offset, end) + end.saturating_sub(offset.max(data.size));
             drop(data);
             // Without the lock, because it may wait for garbage collection.
-            self.shared.drive.check_room(needed)?;
+            self.shared.drive.quota().check_room(needed)?;
             self.shared.drive.chunks().check_space(needed)?;
         }
         let mut data = self.ready_to_change()?;

@@ -70,11 +70,6 @@ impl SearchableNames {
         Arc::new(Self { catalog, memory, known: Mutex::default(), size_bytes: AtomicUsize::new(0) })
     }
 
-    /// Returns the state that the names of all projects share.
-    pub(crate) fn memory(&self) -> &Arc<NameMemory> {
-        &self.memory
-    }
-
     fn size_bytes(&self) -> usize {
         self.size_bytes.load(Ordering::Relaxed)
     }

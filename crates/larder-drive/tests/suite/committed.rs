@@ -67,7 +67,7 @@ impl Fixture {
     }
 
     fn sweep(&self) {
-        self.drive.purge_history().expect("the history is purged");
+        self.drive.retention().purge_history().expect("the history is purged");
         let mut live = std::collections::HashSet::new();
         self.catalog
             .mark(&*self.chunks, |id| {
@@ -182,23 +182,32 @@ fn every_change_can_be_undone() {
     f.clock.advance(SECOND);
     let texts: Vec<(u64, bool)> = f
         .drive
+        .history()
         .versions(&path("/a"))
         .expect("path has versions")
         .iter()
         .map(|v| (v.number, v.deleted))
         .collect();
     assert_eq!(texts, [(1, false), (2, true)]);
-    f.drive.restore(&f.actor, &path("/a"), RestorePoint::Latest, None).expect("the path is restored");
+    f.drive
+        .history()
+        .restore(&f.actor, &path("/a"), RestorePoint::Latest, None)
+        .expect("the path is restored");
     assert_eq!(f.read("/a").expect("file exists"), b"two");
     f.drive
+        .history()
         .restore(&f.actor, &path("/a"), RestorePoint::Version(1), None)
         .expect("restored an older version");
     assert_eq!(f.read("/a").expect("file exists"), b"one");
     f.drive
+        .history()
         .restore(&f.actor, &path("/a"), RestorePoint::At(Timestamp(2 * SECOND)), None)
         .expect("restored to that time");
     assert_eq!(f.read("/a").expect("file exists"), b"two");
-    assert_eq!(f.drive.versions(&path("/b")).expect_err("path never existed").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        f.drive.history().versions(&path("/b")).expect_err("path never existed").kind(),
+        ErrorKind::NotFound
+    );
 }
 
 #[test]
@@ -244,13 +253,13 @@ fn repeating_a_commit_succeeds_despite_new_locks() {
     let id = f.put(NodeId::ROOT, "a", b"x").expect("the content is stored");
     let commit = |op_id, mode| {
         let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
-        f.drive.commit_once(&f.actor, OpId(op_id), vec![], vec![Op::SetAttrs { node: id, attrs }])
+        f.drive.commits().commit_once(&f.actor, OpId(op_id), vec![], vec![Op::SetAttrs { node: id, attrs }])
     };
     assert_eq!(commit(1, 0o600).expect("first commit").changes.len(), 1);
     f.drive.locks().acquire(&f.actor, lock_of(id, false)).expect("lock was acquired");
     assert_eq!(commit(1, 0o640).expect("repeated commit").changes, []);
     assert_eq!(commit(2, 0o640).expect_err("another commit is refused").kind(), ErrorKind::Locked);
-    f.drive.wait_durable().expect("the log is durable");
+    f.drive.commits().wait_durable().expect("the log is durable");
     assert_eq!(f.drive.node(id).expect("node exists").mode, 0o600);
 }
 

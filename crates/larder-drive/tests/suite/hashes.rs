@@ -109,12 +109,12 @@ impl Server {
     }
 
     fn hash(&self, file: &str) -> Option<ChunkId> {
-        self.drive.content_hash(&self.head(file)).expect("the index answers")
+        self.drive.hashes().get(&self.head(file)).expect("the index answers")
     }
 
     /// Gives the server time until it has nothing left to do.
     fn work(&self) {
-        while !self.drive.hash_contents() {}
+        while !self.drive.hashes().compute_some() {}
     }
 
     /// Returns the number of contents about which something is stored.
@@ -178,7 +178,7 @@ fn a_hash_stays_as_long_as_its_content() {
         server.stored()
     };
     assert_eq!(a_day_later(), 3, "an old version and a deleted file can be restored");
-    assert!(server.drive.purge_history_older(0).expect("the history is purged").count > 0);
+    assert!(server.drive.retention().purge_history_older(0).expect("the history is purged").count > 0);
     assert_eq!(a_day_later(), 1);
     assert!(server.hash("kept").is_some());
 }
@@ -190,7 +190,7 @@ fn a_request_can_compute_a_hash() {
     let content = server.head("sparse");
     // A slow machine may need several calls.
     let hash = loop {
-        match server.drive.computed_hash(&content) {
+        match server.drive.hashes().compute(&content) {
             Err(error) if error.kind() == ErrorKind::Unavailable => {}
             hash => break hash.expect("the content is readable"),
         }
@@ -202,7 +202,7 @@ fn a_request_can_compute_a_hash() {
     server.chunks.sweep(|id| *id != first);
     server.work();
     assert_eq!(server.hash("partial"), None);
-    assert_eq!(server.drive.computed_hash(&server.head("partial")).expect("the index answers"), None);
+    assert_eq!(server.drive.hashes().compute(&server.head("partial")).expect("the index answers"), None);
 }
 
 #[test]

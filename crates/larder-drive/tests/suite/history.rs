@@ -85,7 +85,7 @@ impl Fixture {
         if !node.is_folder() {
             return self.unlink(text, Unlink::File);
         }
-        for entry in self.drive.list(node.id, None, usize::MAX).expect("the folder is listed") {
+        for entry in self.drive.tree().list(node.id, None, usize::MAX).expect("the folder is listed") {
             self.rm(&format!("{text}/{}", entry.name));
         }
         self.unlink(text, Unlink::EmptyFolder);
@@ -100,7 +100,7 @@ impl Fixture {
 
     fn restore(&self, text: &str, which: RestorePoint, to: Option<&str>) -> Result<Restored> {
         self.pass(1);
-        self.drive.restore(&self.actor, &path(text), which, to.map(path).as_ref())
+        self.drive.history().restore(&self.actor, &path(text), which, to.map(path).as_ref())
     }
 
     /// Returns every path with its content; `None` for folders.
@@ -108,7 +108,7 @@ impl Fixture {
         let mut found = BTreeMap::new();
         let mut folders = vec![(NodeId::ROOT, String::new())];
         while let Some((folder, at)) = folders.pop() {
-            for entry in self.drive.list(folder, None, usize::MAX).expect("the folder is listed") {
+            for entry in self.drive.tree().list(folder, None, usize::MAX).expect("the folder is listed") {
                 let at = format!("{at}/{}", entry.name);
                 let content = entry.node.is_file().then(|| {
                     let reader = self.drive.reader(&entry.node).expect("node is a file");
@@ -127,7 +127,7 @@ impl Fixture {
     }
 
     fn subfolders(&self, folder: NodeId) -> u32 {
-        let listed = self.drive.list(folder, None, usize::MAX).expect("the folder is listed");
+        let listed = self.drive.tree().list(folder, None, usize::MAX).expect("the folder is listed");
         u32::try_from(listed.iter().filter(|entry| entry.node.is_folder()).count())
             .expect("count fits in 32 bits")
     }
@@ -137,7 +137,8 @@ impl Fixture {
         let mut names = Vec::new();
         let mut after = None;
         loop {
-            let page = self.drive.deleted_in(&path(text), after.as_ref(), 2).expect("folder is readable");
+            let page =
+                self.drive.history().deleted_in(&path(text), after.as_ref(), 2).expect("folder is readable");
             names.extend(page.entries.iter().map(|entry| entry.gone.name.to_string()));
             match page.next {
                 Some(next) => after = Some(next),
@@ -197,7 +198,7 @@ fn a_deleted_folder_is_found_under_a_reused_name() {
     f.put("/d/a", "one");
     f.rm("/d");
     f.mkdir("/d");
-    let versions = f.drive.versions(&path("/d/a")).expect("path has versions");
+    let versions = f.drive.history().versions(&path("/d/a")).expect("path has versions");
     assert_eq!(versions.len(), 1);
     assert!(versions[0].deleted);
     // The old folder is never merged with the new one. It may be restored beside it, and its file into the
@@ -225,13 +226,13 @@ fn a_moved_folder_is_found_by_its_old_path() {
     f.put("/e/a", "two");
     f.mv("/e", "/e2");
     f.put("/e2/a", "three");
-    let versions = f.drive.versions(&path("/e/a")).expect("path has versions");
-    let now_at = |version| f.drive.moved_to(version, &path("/e/a")).map(|at| at.to_string());
+    let versions = f.drive.history().versions(&path("/e/a")).expect("path has versions");
+    let now_at = |version| f.drive.history().moved_to(version, &path("/e/a")).map(|at| at.to_string());
     let seen: Vec<(u64, bool, Option<String>)> =
         versions.iter().map(|v| (v.node.size_bytes(), v.deleted, now_at(v))).collect();
     let at = Some("/e2/a".to_string());
     assert_eq!(seen, [(3, false, at.clone()), (3, false, at)], "only the contents before the move");
-    let there = f.drive.versions(&path("/e2/a")).expect("path has versions");
+    let there = f.drive.history().versions(&path("/e2/a")).expect("path has versions");
     assert_eq!(
         there.iter().map(|v| v.node.size_bytes()).collect::<Vec<_>>(),
         [3, 5],
@@ -280,14 +281,14 @@ fn a_restore_with_an_idempotency_key_is_made_once() {
     f.put("/a", "wrong");
     for _ in 0..2 {
         f.pass(1);
-        let restored = f.drive.restore(&actor(1), &path("/a"), RestorePoint::Latest, None);
+        let restored = f.drive.history().restore(&actor(1), &path("/a"), RestorePoint::Latest, None);
         assert_eq!(restored.expect("the file is restored").path, path("/a"));
         assert_eq!(f.tree()["/a"].as_deref(), Some("right"));
     }
     let file = f.drive.resolve(&path("/a")).expect("path exists").id;
     f.rm("/a");
-    let gone = f.drive.deletion_of(file).expect("it is deleted");
-    let undelete = || f.drive.undelete(&actor(2), &gone, None).expect("the file is restored");
+    let gone = f.drive.history().deletion_of(file).expect("it is deleted");
+    let undelete = || f.drive.history().undelete(&actor(2), &gone, None).expect("the file is restored");
     assert_eq!(undelete(), undelete());
 }
 
@@ -300,11 +301,11 @@ fn the_last_deletion_of_a_node_is_found_among_others() {
         nodes.push(f.drive.resolve(&path("/a")).expect("path exists").id);
         f.rm("/a");
     }
-    let gone = f.drive.deletion_of(nodes[1]).expect("it is deleted");
-    f.drive.undelete(&f.actor, &gone, None).expect("the file is restored");
+    let gone = f.drive.history().deletion_of(nodes[1]).expect("it is deleted");
+    f.drive.history().undelete(&f.actor, &gone, None).expect("the file is restored");
     f.rm("/a");
     for node in nodes {
-        let gone = f.drive.deletion_of(node).expect("it is deleted");
+        let gone = f.drive.history().deletion_of(node).expect("it is deleted");
         let now = f.drive.node(node).expect("it is in the history");
         assert_eq!((gone.node, gone.at), (node, now.ctime));
     }
@@ -320,7 +321,7 @@ fn deletions_of_all_folders_are_listed_and_purged_together() {
         f.put(file, "content");
     }
     let two = f.drive.resolve(&path("/two")).expect("path exists").id;
-    assert_eq!(f.drive.deletion_of(two).expect_err("it exists").kind(), ErrorKind::NotFound);
+    assert_eq!(f.drive.history().deletion_of(two).expect_err("it exists").kind(), ErrorKind::NotFound);
     for deleted in ["/a/one", "/two", "/b"] {
         f.rm(deleted);
     }
@@ -328,7 +329,7 @@ fn deletions_of_all_folders_are_listed_and_purged_together() {
         let mut names = Vec::new();
         let mut after = None;
         loop {
-            let page = f.drive.all_deleted(after.as_ref(), 1).expect("the history is readable");
+            let page = f.drive.history().all_deleted(after.as_ref(), 1).expect("the history is readable");
             names.extend(page.entries.iter().map(|entry| entry.gone.name.to_string()));
             match page.next {
                 Some(next) => after = Some(next),
@@ -337,10 +338,10 @@ fn deletions_of_all_folders_are_listed_and_purged_together() {
         }
     };
     assert_eq!(listed(), ["b", "two", "one"], "what was in a deleted folder is not listed beside it");
-    let gone = f.drive.deletion_of(two).expect("it is deleted");
-    f.drive.undelete(&f.actor, &gone, None).expect("the file is restored");
+    let gone = f.drive.history().deletion_of(two).expect("it is deleted");
+    f.drive.history().undelete(&f.actor, &gone, None).expect("the file is restored");
     assert_eq!(listed(), ["b", "one"]);
-    assert!(f.drive.purge_all_deleted(&f.actor, None).expect("the history is changed").is_some());
+    assert!(f.drive.history().purge_all_deleted(&f.actor, None).expect("the history is changed").is_some());
     assert!(f.catalog.all_deleted(None, 1).expect("the history is readable").is_empty());
     assert_eq!(f.tree().len(), 2, "what exists stays");
 }

@@ -78,7 +78,7 @@ impl Fixture {
         while let Some(folder) = folders.pop() {
             let mut after = None;
             loop {
-                let page = drive.list(folder, after.as_ref(), 2).expect("the folder is listed");
+                let page = drive.tree().list(folder, after.as_ref(), 2).expect("the folder is listed");
                 let Some(last) = page.last() else { break };
                 after = Some(last.name.clone());
                 for entry in page {
@@ -196,7 +196,7 @@ fn a_single_request_sees_the_same_names_at_any_depth() {
     }
     let once = f.all.filtered_for_request(f.seen.placements().expect("drive has rules").clone());
     let names = |drive: &Drive, folder| {
-        let listed = drive.list(folder, None, 10).expect("the folder is listed");
+        let listed = drive.tree().list(folder, None, 10).expect("the folder is listed");
         listed.into_iter().map(|entry| entry.name.to_string()).collect::<Vec<_>>()
     };
     // Down, up again, and alternating between both ends.
@@ -213,7 +213,7 @@ fn a_single_request_sees_the_same_names_at_any_depth() {
 fn reported(f: &Fixture, is: &str, version: u64) -> Vec<String> {
     let changed = Arc::new(Mutex::new(Vec::new()));
     let sink = changed.clone();
-    let _subscription = f.seen.subscribe(
+    let _subscription = f.seen.subscribers().subscribe(
         Box::new(move |event| {
             sink.lock().expect("no panic").extend(event.changes.iter().map(|change| match change {
                 CatalogChange::Named { name, .. } => format!("+{name}"),

@@ -127,7 +127,7 @@ fn a_copy_from_another_project_moves_no_bytes() {
     // The copy does not need the original.
     server.remove(&server.home, "trip");
     server.clock.advance(SECOND);
-    assert!(server.home.purge_history_older(0).expect("the history is purged").count > 0);
+    assert!(server.home.retention().purge_history_older(0).expect("the history is purged").count > 0);
     assert_eq!(server.collect().len(), chunks.len());
     assert_eq!(server.chunks.size(), stored);
     assert!(read(&server.photos, "/copy/film") == film);
@@ -137,17 +137,17 @@ fn a_copy_from_another_project_moves_no_bytes() {
 fn a_copy_that_exceeds_the_quota_leaves_nothing() {
     let server = Server::new();
     let folder = server.make_trip(&[1; 20]);
-    server.photos.quota().store(19, Ordering::Relaxed);
+    server.photos.quota().set(19);
     assert_eq!(server.copy(folder).expect_err("the file is too large").kind(), ErrorKind::QuotaExceeded);
-    assert_eq!(server.photos.list(ROOT, None, usize::MAX).expect("the folder is listed"), []);
-    server.photos.quota().store(20, Ordering::Relaxed);
+    assert_eq!(server.photos.tree().list(ROOT, None, usize::MAX).expect("the folder is listed"), []);
+    server.photos.quota().set(20);
     server.copy(folder).expect("the folder is copied");
 }
 
 #[test]
 fn concurrent_writers_stay_within_a_quota() {
     let server = Server::new();
-    server.photos.quota().store(100_000, Ordering::Relaxed);
+    server.photos.quota().set(100_000);
     let stored = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for writer in 1..=8 {
@@ -165,7 +165,7 @@ fn concurrent_writers_stay_within_a_quota() {
         }
     });
     assert_eq!(stored.into_inner(), 20);
-    let usage = server.photos.usage().expect("the usage is known");
+    let usage = server.photos.quota().usage().expect("the usage is known");
     assert_eq!((usage.used_bytes, usage.available_bytes), (100_000, 0));
 }
 
@@ -173,20 +173,20 @@ fn concurrent_writers_stay_within_a_quota() {
 fn deleted_files_make_room_in_a_quota() {
     let server = Server::new();
     let photos = &server.photos;
-    photos.quota().store(10, Ordering::Relaxed);
+    photos.quota().set(10);
     let put = |text: &str, bytes: &[u8]| {
         server.put(photos, (ROOT, text), bytes).map(drop).map_err(|error| error.kind())
     };
     assert_eq!(put("a", &[1; 10]), Ok(()));
     assert_eq!(put("a", &[2; 10]), Ok(()), "it has not grown");
     assert_eq!(put("b", &[3]), Err(ErrorKind::QuotaExceeded));
-    assert_eq!(photos.check_room(1).expect_err("it is full").kind(), ErrorKind::QuotaExceeded);
-    let excess = photos.excess(3).expect("the files are counted").expect("it is full");
+    assert_eq!(photos.quota().check_room(1).expect_err("it is full").kind(), ErrorKind::QuotaExceeded);
+    let excess = photos.quota().excess(3).expect("the files are counted").expect("it is full");
     assert_eq!((excess.bytes, excess.refusal.kind()), (3, ErrorKind::QuotaExceeded));
     server.remove(photos, "a");
-    photos.check_room(10).expect("there is room again");
+    photos.quota().check_room(10).expect("there is room again");
     assert_eq!(put("b", &[3; 10]), Ok(()));
-    assert_eq!(photos.usage().expect("the usage is known").used_bytes, 10);
+    assert_eq!(photos.quota().usage().expect("the usage is known").used_bytes, 10);
 }
 
 #[test]
@@ -195,9 +195,10 @@ fn used_space_includes_deleted_files_without_a_quota() {
     let photos = &server.photos;
     server.put(photos, (ROOT, "a"), &[1; 10]).expect("the content is stored");
     server.remove(photos, "a");
-    let used = || (photos.usage().expect("the usage is known").used_bytes, photos.counts_deleted());
+    let used =
+        || (photos.quota().usage().expect("the usage is known").used_bytes, photos.quota().counts_deleted());
     assert_eq!(used(), (10, true));
-    photos.quota().store(100, Ordering::Relaxed);
+    photos.quota().set(100);
     photos.catalog().used_bytes().expect("the files are counted");
     assert_eq!(used(), (0, false));
 }
@@ -228,13 +229,13 @@ fn only_writes_near_a_quota_wait_for_a_count() {
     let put = |text: &str, len| {
         server.put(photos, (ROOT, text), &vec![1; len]).map(drop).map_err(|error| error.kind())
     };
-    photos.check_room(60).expect("there is room in any case");
+    photos.quota().check_room(60).expect("there is room in any case");
     assert_eq!(put("a", 60), Ok(()));
     assert_eq!(read(photos, "/a").len(), 60);
-    let usage = photos.usage().expect("the usage is known");
+    let usage = photos.quota().usage().expect("the usage is known");
     assert_eq!(usage.used_bytes, 60);
     assert!(usage.available_bytes > 100, "only the payer sees what the others leave");
-    let usage = photos.usage_seen_by(SeenBy::Payer).expect("the usage is known");
+    let usage = photos.quota().usage_seen_by(SeenBy::Payer).expect("the usage is known");
     assert_eq!((usage.used_bytes, usage.available_bytes), (60, 0));
     server.remove(photos, "a");
     assert_eq!(shared.counts.load(Ordering::Relaxed), 0);
@@ -253,18 +254,21 @@ fn a_health_check_counts_no_files() {
     let chunks = Arc::new(MemoryChunks::default());
     let parts = DriveParts { chunks, catalog, clock, random: |bytes| bytes.fill(7) };
     let drive = Drive::open(parts, DriveSettings::default()).expect("the drive opens");
-    drive.quota().store(10, Ordering::Relaxed);
+    drive.quota().set(10);
     faults.fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Corrupt);
-    drive.probe().expect("no file is needed");
-    assert_eq!(drive.usage().expect("nor to show what is known").available_bytes, 10);
+    drive.quota().probe().expect("no file is needed");
+    assert_eq!(drive.quota().usage().expect("nor to show what is known").available_bytes, 10);
     faults.fail(StoreCall::State, 0, 1, ErrorKind::Unavailable);
-    assert_eq!(drive.probe().expect_err("the catalog does not answer").kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        drive.quota().probe().expect_err("the catalog does not answer").kind(),
+        ErrorKind::Unavailable
+    );
 }
 
 #[test]
 fn a_mount_reports_a_full_quota_when_a_file_is_saved() {
     let server = Server::new();
-    server.photos.quota().store(10, Ordering::Relaxed);
+    server.photos.quota().set(10);
     let mount = server.photos.mount();
     let flags = OpenFlags { read: true, write: true, truncate: false };
     let (_, handle) = mount.create(&server.actor, (ROOT, name("a")), 0o644, flags).expect("file was created");
@@ -272,7 +276,7 @@ fn a_mount_reports_a_full_quota_when_a_file_is_saved() {
     assert_eq!(mount.fsync(handle).expect_err("too large").kind(), ErrorKind::QuotaExceeded);
     let allocated = mount.allocate(handle, 0, 100, Allocate::Extend);
     assert_eq!(allocated.expect_err("the file is too large").kind(), ErrorKind::QuotaExceeded);
-    server.photos.quota().store(11, Ordering::Relaxed);
+    server.photos.quota().set(11);
     mount.fsync(handle).expect("there is room now");
     mount.release(handle).expect("the handle is released");
     assert_eq!(read(&server.photos, "/a"), [1_u8; 11]);
@@ -297,7 +301,7 @@ fn locks_bind_only_their_project() {
 #[test]
 fn only_home_stores_the_known_time() {
     let server = Server::new();
-    server.photos.note_time().expect("time was recorded");
+    server.photos.retention().note_time().expect("time was recorded");
     let is_stored = |drive: &Arc<Drive>| {
         drive.catalog().record(RawTable::Settings, KNOWN_TIME).expect("the index answers").is_some()
     };
@@ -309,7 +313,7 @@ fn a_short_history_outlasts_a_leap_of_the_clock() {
     let server = Server::new();
     server.put(&server.photos, (ROOT, "a"), b"x").expect("the content is stored");
     server.remove(&server.photos, "a");
-    let purge = || server.photos.purge_history().expect("the history is purged").count;
+    let purge = || server.photos.retention().purge_history().expect("the history is purged").count;
     // For the history of `home`, this leap is accepted.
     server.clock.jump(10 * DAY);
     assert_eq!(purge(), 0);
@@ -322,11 +326,11 @@ fn a_confirmed_clock_is_watched_again() {
     let server = Server::new();
     server.put(&server.photos, (ROOT, "a"), b"x").expect("the content is stored");
     server.remove(&server.photos, "a");
-    let purge = || server.photos.purge_history().expect("the history is purged").count;
-    server.home.accept_clock().expect("the time is recorded");
+    let purge = || server.photos.retention().purge_history().expect("the history is purged").count;
+    server.home.retention().accept_clock().expect("the time is recorded");
     server.clock.jump(10 * DAY);
     assert_eq!(purge(), 0, "the user has not seen this time");
-    server.home.accept_clock().expect("the time is recorded");
+    server.home.retention().accept_clock().expect("the time is recorded");
     assert!(purge() > 0);
 }
 
@@ -335,11 +339,11 @@ fn a_copy_in_another_project_has_the_hash_of_its_source() {
     let server = Server::new();
     let film = Random::new(1).bytes(2 << 20);
     let folder = server.make_trip(&film);
-    while !server.home.hash_contents() {}
+    while !server.home.hashes().compute_some() {}
     server.copy(folder).expect("the folder is copied");
     let copy = server.photos.resolve(&DrivePath::parse("/copy/film").expect("the path is valid"));
     let copy = copy.expect("the file was copied");
-    let hash = server.photos.content_hash(copy.head().expect("the node is a file"));
+    let hash = server.photos.hashes().get(copy.head().expect("the node is a file"));
     assert_eq!(hash.expect("the index answers"), Some(ChunkId::from_body(&film)));
 }
 
@@ -351,7 +355,7 @@ fn folders_with_one_id_in_two_projects_are_sorted_apart() {
         let mut ops = million::batches(drive.catalog(), ROOT).next().expect("there is a batch");
         ops.truncate(count);
         drive.commit(&server.actor, Vec::new(), ops, Durability::Process).expect("the files are created");
-        let page = drive.list_sorted(ROOT, order, ListStart::First, 20_000).expect("the folder is listed");
+        let page = drive.listing().page(ROOT, order, ListStart::First, 20_000).expect("the folder is listed");
         assert_eq!(page.items.len(), count);
     }
 }

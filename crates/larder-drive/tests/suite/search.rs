@@ -97,7 +97,7 @@ fn walk(drive: &Drive, text: &str) -> Vec<String> {
     let mut paths = Vec::new();
     let mut folders = vec![(ROOT, DrivePath::default())];
     while let Some((folder, path)) = folders.pop() {
-        for entry in drive.list(folder, None, usize::MAX).expect("the folder is listed") {
+        for entry in drive.tree().list(folder, None, usize::MAX).expect("the folder is listed") {
             let known = NAMES.iter().find(|(name, _)| name.as_bytes() == entry.name.as_bytes());
             let (_, plain) = known.expect("one of the names");
             let at = path.join(entry.name);
@@ -118,7 +118,7 @@ fn found(drive: &Drive, text: &str, limit: usize) -> Vec<String> {
     let mut paths = Vec::new();
     let mut next = None;
     loop {
-        let page = drive.search_names(text, next.as_ref(), limit).expect("the names are readable");
+        let page = drive.search().by_name(text, next.as_ref(), limit).expect("the names are readable");
         assert!(page.entries.len() <= limit);
         paths.extend(page.entries.iter().map(|entry| entry.path.to_string()));
         next = page.next;
@@ -141,7 +141,7 @@ fn a_search_finds_what_a_walk_finds_after_any_changes() {
     for step in 0..STEPS {
         if random.once_in(100) {
             f.clock.advance(1);
-            f.drive.purge_history_older(0).expect("the history is purged");
+            f.drive.retention().purge_history_older(0).expect("the history is purged");
         } else {
             changes += u64::from(f.change(&mut random));
         }
@@ -196,7 +196,7 @@ fn lost_events_and_errors_hide_no_name_from_later_searches() {
     assert_eq!(found(&f.drive, "a", 10), ["/a1", "/a2"]);
     make("a3");
     f.faults.fail(StoreCall::Read, 0, 1, ErrorKind::Unavailable);
-    let failed = f.drive.search_names("a", None, 10).expect_err("the catalog fails");
+    let failed = f.drive.search().by_name("a", None, 10).expect_err("the catalog fails");
     assert_eq!(failed.kind(), ErrorKind::Unavailable);
     assert_eq!(found(&f.drive, "a", 10), ["/a1", "/a2", "/a3"]);
 }
@@ -219,7 +219,7 @@ fn each_search_of_many_names_is_measured() {
         [("first", 0), ("missing", 0), ("img_0004711", 1), ("7.jpg", 100), ("i", 100), ("missing", 0)]
     {
         let begun = Instant::now();
-        let page = f.drive.search_names(text, None, 100).expect("the names are readable");
+        let page = f.drive.search().by_name(text, None, 100).expect("the names are readable");
         println!("{count} names, {text:?}: {:?}", begun.elapsed());
         assert_eq!(page.entries.len(), expected, "{text}");
     }

@@ -43,7 +43,7 @@ impl Server {
 
     fn page(&self, order: SortOrder, start: ListStart<'_>) -> SortedPage {
         loop {
-            match self.drive.list_sorted(ROOT, order, start, LIMIT) {
+            match self.drive.listing().page(ROOT, order, start, LIMIT) {
                 // A slow machine may need several calls to read the folder.
                 Err(error) if error.kind() == ErrorKind::Unavailable => {}
                 page => return page.expect("the folder is listed"),
@@ -128,17 +128,17 @@ fn a_large_folder_is_read_once_for_all_orders() {
     let ops = million::batches(server.drive.catalog(), ROOT).next().expect("there is a batch");
     let count = ops.len();
     server.commit(ops);
-    let names = || server.drive.count_names(ROOT, 10).expect("the folder is readable");
+    let names = || server.drive.listing().count_names(ROOT, 10).expect("the folder is readable");
     assert_eq!(names(), None);
     server.page(SortOrder { by: SortBy::Size, is_descending: true }, ListStart::First);
     let name = Name::new(million::text(7)).expect("the name is valid");
     server.commit(vec![Op::Unlink { parent: ROOT, name, what: Unlink::File }]);
-    assert_eq!((names(), server.drive.sorted_entries()), (Some(count - 1), count - 1));
+    assert_eq!((names(), server.drive.listing().sorted_entries()), (Some(count - 1), count - 1));
     for by in ORDERS {
         // The change feed and one file are read. The whole folder would take ten calls.
         server.faults.fail(StoreCall::Read, 4, u64::MAX, ErrorKind::Internal);
         let page =
-            server.drive.list_sorted(ROOT, SortOrder { by, is_descending: false }, ListStart::First, 1);
+            server.drive.listing().page(ROOT, SortOrder { by, is_descending: false }, ListStart::First, 1);
         server.faults.heal();
         assert_eq!(page.expect("the folder is not read").items.len(), 1);
     }

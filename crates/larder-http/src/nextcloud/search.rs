@@ -32,7 +32,7 @@ pub(crate) fn providers() -> Value {
 /// Returns a page of the files and folders whose names contain a text. `server` is the URL of this server.
 ///
 /// # Errors
-/// `Invalid` without a text; errors of [`larder_drive::Drive::search_names`].
+/// `Invalid` without a text; errors of [`larder_drive::Search::by_name`].
 pub(crate) fn files(team: &Team, by: &Caller, fields: &Fields, server: &str) -> Result<Value> {
     let text = fields.text("term").filter(|text| !text.is_empty());
     let text = text.ok_or_else(|| Error::invalid("term: missing"))?;
@@ -46,7 +46,7 @@ pub(crate) fn files(team: &Team, by: &Caller, fields: &Fields, server: &str) -> 
         let drive = rules::filtered(&project.drive, by)?;
         let mut after = None;
         while count < end {
-            let page = drive.search_names(&text, after.as_ref(), end - count)?;
+            let page = drive.search().by_name(&text, after.as_ref(), end - count)?;
             let wanted = page.entries.iter().skip(first.saturating_sub(count));
             entries.extend(wanted.map(|found| shown(&project, found, server)));
             count += page.entries.len();

@@ -247,7 +247,7 @@ impl ChangeDescriber<'_> {
     /// Returns who made the last change of a node.
     fn author(&self, node: NodeId) -> Result<Option<ChangeAuthor>> {
         let Some(node) = self.known(node)? else { return Ok(None) };
-        self.drive.last_author(&node).map(|author| Some(author.into()))
+        self.drive.history().last_author(&node).map(|author| Some(author.into()))
     }
 
     /// Returns a node, or `None` if it has left the history.

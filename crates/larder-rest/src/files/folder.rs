@@ -138,7 +138,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
         (None, None, Some(name)) => ListStart::Name(name),
         _ => return Err(only_one_start()),
     };
-    let page = entered.drive.list_sorted(folder.id, order, start, section.limit())?;
+    let page = entered.drive.listing().page(folder.id, order, start, section.limit())?;
     let describer = FileDescriber::new(&call.team, &entered, call.by()?);
     let over = describer.lock_over(folder.id)?;
     let shown = page.items.into_iter();
@@ -169,11 +169,12 @@ impl WholeList {
         let entered = enter(call, ProjectAction::Read)?;
         let drive = &entered.drive;
         let time = at.unwrap_or_else(|| drive.now());
-        let folder = if at.is_some() { drive.folder_at(path, time)? } else { drive.resolve(path)?.id };
+        let folder =
+            if at.is_some() { drive.history().folder_at(path, time)? } else { drive.resolve(path)?.id };
         let mut all = if at.is_some() {
-            drive.entries_at(folder, time).take(WHOLE_MAX + 1).collect::<Result<Vec<_>>>()?
+            drive.history().entries_at(folder, time).take(WHOLE_MAX + 1).collect::<Result<Vec<_>>>()?
         } else {
-            drive.list(folder, None, WHOLE_MAX + 1)?
+            drive.tree().list(folder, None, WHOLE_MAX + 1)?
         };
         if all.len() > WHOLE_MAX {
             let what =

@@ -138,7 +138,7 @@ fn add_matches(
 ) -> Result<()> {
     let mut after = None;
     while found.len() <= MATCHES_MAX {
-        let page = project.drive.search_names(text, after.as_ref(), MATCHES_AT_ONCE)?;
+        let page = project.drive.search().by_name(text, after.as_ref(), MATCHES_AT_ONCE)?;
         found.extend(page.entries.into_iter().filter(|found| filter.accepts(found)).map(|found| (at, found)));
         after = page.next;
         if after.is_none() {
@@ -156,7 +156,7 @@ pub(crate) fn recent(call: &ApiCall) -> Outcome {
     let mut found = Vec::new();
     for project in call.team.access().visible_projects(by)?.iter() {
         let project = enter_project(&call.team, by, &project.id, ProjectAction::Read)?;
-        found.extend(project.drive.recent_files(limit)?.into_iter().map(|found| (entered.len(), found)));
+        found.extend(project.drive.search().recent(limit)?.into_iter().map(|found| (entered.len(), found)));
         entered.push(project);
         // Those of many projects would take too much memory.
         found.sort_by_key(|(_, found)| Reverse(found.node.mtime));
@@ -190,7 +190,7 @@ pub(crate) fn starred(call: &ApiCall) -> Outcome {
             let entered = enter_project(&call.team, by, &project.id, ProjectAction::Read)?;
             let after = after.and_then(|cursor| cursor.0.first_chunk());
             let after = after.map(|id| NodeId(u64::from_be_bytes(*id)));
-            let marked = entered.drive.favourites(&by.user)?;
+            let marked = entered.drive.favourites().list(&by.user)?;
             let mut rest = marked.into_iter().filter(|id| after.is_none_or(|after| *id > after));
             let ids: Vec<NodeId> = rest.by_ref().take(limit).collect();
             let next = ids.last().filter(|_| rest.next().is_some());
@@ -219,7 +219,7 @@ fn mark(call: &ApiCall, is_starred: bool) -> Outcome {
     let id = call.param("id");
     let node = id.parse().map_err(|_| Error::not_found(format!("there is no file with the id {id}")))?;
     let node = entered.drive.node(NodeId(node))?.id;
-    let ops = entered.drive.favourite_ops(&by.user, node, is_starred)?;
+    let ops = entered.drive.favourites().ops(&by.user, node, is_starred)?;
     if !ops.is_empty() {
         entered.drive.commit(&actor(&entered, by), Vec::new(), ops, Durability::Power)?;
     }

@@ -62,7 +62,9 @@ pub(crate) fn one(call: &ApiCall) -> Outcome {
     let describer = FileDescriber::new(&call.team, &entered, call.by()?);
     Ok(Reply::ok(&match state {
         None => describer.with_total_size(&path, &entered.drive.resolve(&path)?)?,
-        Some(state) => describer.entry(&path, &entered.drive.state_to_restore(&path, state)?.node)?,
+        Some(state) => {
+            describer.entry(&path, &entered.drive.history().state_to_restore(&path, state)?.node)?
+        }
     }))
 }
 

@@ -85,10 +85,10 @@ pub(crate) fn moments(call: &ApiCall) -> Outcome {
     let entered = enter(call, ProjectAction::Read)?;
     let drive = &entered.drive;
     let until = moment(&query, "until")?.unwrap_or(Timestamp(i64::MAX));
-    let begins = Timestamp(drive.accepted_now().0.saturating_sub(drive.history_ns()));
+    let begins = Timestamp(drive.retention().accepted_now().0.saturating_sub(drive.retention().history_ns()));
     let since = moment(&query, "since")?.unwrap_or(begins);
-    let folder = drive.folder_at(&path, until.min(drive.now()))?;
-    let all = drive.moments(folder, since, until)?;
+    let folder = drive.history().folder_at(&path, until.min(drive.now()))?;
+    let all = drive.history().moments(folder, since, until)?;
     let mut days: BTreeMap<String, u64> = BTreeMap::new();
     for Moment { at, changes, .. } in &all {
         *days.entry(time::rfc3339(*at).chars().take(10).collect()).or_default() += changes;

@@ -16,7 +16,7 @@ pub(crate) fn find(call: &ApiCall) -> Outcome {
     let entered = enter(call, ProjectAction::Read)?;
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<FoundEntry>> {
         let after = after.map(|cursor| decoded(&cursor.0)).transpose()?;
-        let found = entered.drive.search_names(&text, after.as_ref(), limit)?;
+        let found = entered.drive.search().by_name(&text, after.as_ref(), limit)?;
         Ok(RecordPage { items: found.entries, next: found.next.map(|place| RecordCursor(encoded(&place))) })
     };
     let describer = FileDescriber::new(&call.team, &entered, call.by()?);

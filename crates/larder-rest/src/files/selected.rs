@@ -109,7 +109,7 @@ fn list_all(call: &ApiCall, query: &Query<'_>) -> Outcome {
     let entered = enter(call, ProjectAction::Read)?;
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<FoundDeletion>> {
         let before = after.map(|cursor| place(&cursor.0)).transpose()?;
-        let items = entered.drive.newest_deleted(&filter, before, limit)?;
+        let items = entered.drive.history().newest_deleted(&filter, before, limit)?;
         let last = items.last().filter(|_| items.len() == limit).map(|last| &last.entry.gone);
         let next = last
             .map(|gone| RecordCursor([(gone.at.0 as u64).to_be_bytes(), gone.node.0.to_be_bytes()].concat()));
@@ -140,10 +140,10 @@ pub(crate) fn restore(call: &ApiCall) -> Outcome {
     let entered = enter(call, ProjectAction::Write)?;
     let actor = actor(&entered, call.by()?);
     let restored = match ids {
-        None => entered.drive.undelete_selected(&actor, &filter)?,
+        None => entered.drive.history().undelete_selected(&actor, &filter)?,
         Some(ids) => {
             let deletions = ids.iter().map(|id| trash::find_deleted(call, &entered, id));
-            entered.drive.undelete_many(&actor, deletions.collect::<Result<_, _>>()?)?
+            entered.drive.history().undelete_many(&actor, deletions.collect::<Result<_, _>>()?)?
         }
     };
     let problem = |(path, error): &(DrivePath, larder_core::Error)| RestoreProblem {
@@ -161,7 +161,7 @@ pub(crate) fn restore(call: &ApiCall) -> Outcome {
 /// Deletes again what the last restore of many files brought back.
 pub(crate) fn take_back(call: &ApiCall) -> Outcome {
     let entered = enter(call, ProjectAction::Write)?;
-    let deleted = entered.drive.delete_restored(&actor(&entered, call.by()?))?;
+    let deleted = entered.drive.history().delete_restored(&actor(&entered, call.by()?))?;
     Ok(Reply::ok(&DeletedAgain { deleted }))
 }
 

@@ -90,7 +90,7 @@ impl<'a> DeletionDescriber<'a> {
             name: gone.name.to_text().into_owned(),
             kind: FileType::from_kind(node.kind),
             size: node.size_bytes(),
-            items: self.drive.deleted_members(node)?,
+            items: self.drive.history().deleted_members(node)?,
             modified_at: time::rfc3339(node.mtime),
             deleted_at: time::rfc3339(gone.at),
             by: by.into(),
@@ -105,13 +105,13 @@ pub(super) fn list(call: &ApiCall) -> Outcome {
     let entered = enter(call, ProjectAction::Read)?;
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<DeletedEntry>> {
         let after = after.map(|cursor| decoded(&cursor.0)).transpose()?;
-        let found = entered.drive.deleted_in(&path, after.as_ref(), limit)?;
+        let found = entered.drive.history().deleted_in(&path, after.as_ref(), limit)?;
         let next = found.next.map(|gone| RecordCursor(encoded(&gone)));
         Ok(RecordPage { items: found.entries, next })
     };
     let describer = DeletionDescriber::new(&call.team, &entered)?;
     let shown = |entry: DeletedEntry| {
-        let by = entered.drive.author_at(entry.gone.at)?;
+        let by = entered.drive.history().author_at(entry.gone.at)?;
         describer.file(&path.join(entry.gone.name.clone()), &entry, by)
     };
     Section::from_call(call, &text)?.at_most(PAGE_TEXT_BYTES / (text.len() + ENTRY_BYTES)).fill(read, shown)
@@ -125,7 +125,7 @@ pub(crate) fn restore(call: &ApiCall) -> Outcome {
         let gone = find_deleted(call, &entered, call.param("id"))?;
         let by = call.by()?;
         let actor = Actor { op_id: ids.map(|ids| ids.id(0)), ..actor(&entered, by) };
-        let restored = entered.drive.undelete(&actor, &gone, to.as_ref())?;
+        let restored = entered.drive.history().undelete(&actor, &gone, to.as_ref())?;
         Ok(Reply::ok(&RestoredFile::new(&call.team, &entered, by, &restored)?))
     })
 }
@@ -134,7 +134,7 @@ pub(crate) fn restore(call: &ApiCall) -> Outcome {
 pub(crate) fn purge(call: &ApiCall) -> Outcome {
     let entered = enter(call, ProjectAction::Manage)?;
     let gone = find_deleted(call, &entered, call.param("id"))?;
-    entered.drive.purge_deleted(&actor(&entered, call.by()?), &gone)?;
+    entered.drive.history().purge_deleted(&actor(&entered, call.by()?), &gone)?;
     Ok(Reply::empty())
 }
 

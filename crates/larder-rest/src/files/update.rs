@@ -106,7 +106,7 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
             batch.carry_out(&deltas)?
         };
         // Some changes have left this to the end.
-        entered.drive.wait_durable()?;
+        entered.drive.commits().wait_durable()?;
         Ok(Reply::ok(&FileResults { results }))
     })
 }

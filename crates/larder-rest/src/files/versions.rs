@@ -71,7 +71,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
      -> Result<RecordPage<(VersionEntry, Option<String>)>> {
         let before = after.map(|cursor| ended_at(&cursor.0)).transpose()?;
         let wanted = before.map_or(RestorePoint::Latest, |before| RestorePoint::At(Timestamp(before)));
-        let mut states = entered.drive.versions_near(&path, wanted)?;
+        let mut states = entered.drive.history().versions_near(&path, wanted)?;
         // They are sorted by their ends.
         let end = before.map_or(states.len(), |before| states.partition_point(|state| until(state) < before));
         states.truncate(end);
@@ -82,7 +82,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
             && text_bytes < PAGE_TEXT_BYTES
             && let Some(state) = states.pop()
         {
-            let now_at = || entered.drive.moved_to(&state, &path).map(|now| now.to_text());
+            let now_at = || entered.drive.history().moved_to(&state, &path).map(|now| now.to_text());
             let now_at = paths.entry(state.node.id).or_insert_with(now_at).clone();
             text_bytes += now_at.as_ref().map_or(0, String::len);
             items.push((state, now_at));
@@ -101,7 +101,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
             until: state.until.map(time::rfc3339),
             deleted: state.deleted,
             now_at,
-            by: entered.drive.author_at(state.since)?.into(),
+            by: entered.drive.history().author_at(state.since)?.into(),
         })
     };
     Section::from_call(call, &text)?.in_one_read().fill(read, shown)
@@ -123,7 +123,7 @@ pub(crate) fn restore(call: &ApiCall) -> Outcome {
         let entered = enter(call, ProjectAction::Write)?;
         let by = call.by()?;
         let actor = Actor { op_id: ids.map(|ids| ids.id(0)), ..actor(&entered, by) };
-        let restored = entered.drive.restore(&actor, &path, which, to.as_ref())?;
+        let restored = entered.drive.history().restore(&actor, &path, which, to.as_ref())?;
         Ok(Reply::ok(&RestoredFile::new(&call.team, &entered, by, &restored)?))
     })
 }
@@ -133,7 +133,7 @@ pub(crate) fn purge(call: &ApiCall) -> Outcome {
     let path = path_in_text("path", &call.named("path")?)?;
     let until = time::parse("until", &call.named("until")?)?;
     let entered = enter(call, ProjectAction::Manage)?;
-    entered.drive.purge_version(&actor(&entered, call.by()?), &path, until)?;
+    entered.drive.history().purge_version(&actor(&entered, call.by()?), &path, until)?;
     Ok(Reply::empty())
 }
 

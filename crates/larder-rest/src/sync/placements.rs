@@ -120,7 +120,7 @@ pub(crate) fn folders(call: &ApiCall) -> Outcome {
     let drive = enter_project(&call.team, call.by()?, &entered.id, ProjectAction::Read)?.drive;
     let folder = drive.resolve(&path)?.id;
     let order = SortOrder { by: SortBy::Size, is_descending: false };
-    let mut found = drive.list_sorted(folder, order, ListStart::First, FOLDERS_MAX)?.items;
+    let mut found = drive.listing().page(folder, order, ListStart::First, FOLDERS_MAX)?.items;
     found.retain(|entry| entry.node.is_folder());
     let countable = Cell::new(COUNTED_MAX);
     let shown = |DirEntry { name, node }: DirEntry| {

@@ -165,7 +165,8 @@ impl<'a> FileDescriber<'a> {
 
     /// Does the same, with the size of all files below a folder.
     pub(crate) fn with_total_size(&self, path: &DrivePath, node: &Node) -> Result<FileEntry> {
-        let total_size = if node.is_folder() { self.drive.total_bytes(node.id, SUMMED_MAX)? } else { None };
+        let total_size =
+            if node.is_folder() { self.drive.tree().total_bytes(node.id, SUMMED_MAX)? } else { None };
         Ok(FileEntry { total_size, ..self.entry(path, node)? })
     }
 
@@ -185,10 +186,10 @@ impl<'a> FileDescriber<'a> {
         let mime_type = node.is_file().then(|| media_type(&name).to_owned());
         let holders = self.team.holders().of_file(self.project, self.drive, node)?;
         let residency = match node.head().filter(|_| !holders.is_empty()) {
-            Some(head) => self.states.get(self.drive, head)?,
+            Some(head) => self.states.get(self.drive.chunks(), head)?,
             None => LocalState::Available,
         };
-        let hash = node.head().map(|head| self.drive.content_hash(head)).transpose()?.flatten();
+        let hash = node.head().map(|head| self.drive.hashes().get(head)).transpose()?.flatten();
         Ok(FileEntry {
             id: node.id.to_string(),
             path: path.to_text(),
@@ -225,7 +226,7 @@ impl<'a> FileDescriber<'a> {
         }
         // A large folder leaves some for those after it.
         let most = self.countable.get() / 2;
-        let count = self.drive.count_names(node.id, most)?;
+        let count = self.drive.listing().count_names(node.id, most)?;
         self.countable.set(self.countable.get() - count.unwrap_or(most).min(most));
         Ok(count)
     }

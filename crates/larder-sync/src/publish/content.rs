@@ -78,7 +78,9 @@ impl ChunkFinder {
         let file = LocalTree::open(&shared.settings.dir)?.file(&path)?;
         let mut manifest = LazyManifest::new(&head)?;
         for _ in 0..head.depth {
-            manifest.expand_pages(&(0..head.size_bytes), |page| drive.chunk_once(node, page).map(Some))?;
+            manifest.expand_pages(&(0..head.size_bytes), |page| {
+                drive.contents().chunk_once(node, page).map(Some)
+            })?;
         }
         let listed = manifest.locate(0).map(ManifestEntry::located).filter(|at| !at.extent.id.is_hole());
         let mut chunks: Vec<(ChunkId, u64, u32)> =

@@ -300,7 +300,7 @@ impl<'a> Scan<'a> {
         let drive = &self.shared.parts.drive;
         let chunks = drive.chunks();
         // Without the list, the whole file is cut.
-        let manifest = known.and_then(|item| drive.known_manifest(&item.head).ok());
+        let manifest = known.and_then(|item| drive.contents().known_manifest(&item.head).ok());
         let known = manifest.map(KnownChunks::new).unwrap_or_default();
         for _ in 0..TRIES_MAX {
             let read = self.tree.read(path, &known, |id, page| chunks.put(lease, &id, page).map(drop))?;

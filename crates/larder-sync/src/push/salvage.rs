@@ -104,7 +104,7 @@ impl Uploader {
         let drive = self.drive();
         let mut absent = HashSet::new();
         for head in entry.steps.iter().filter_map(OutboxStep::head) {
-            drive.each_chunk(head, |ids| {
+            drive.contents().each_chunk(head, |ids| {
                 absent.extend(drive.chunks().missing(ids)?);
                 Ok(())
             })?;
@@ -119,7 +119,7 @@ impl Uploader {
                 folders.extend(node.is_folder().then_some(node.id));
                 let Some(head) = node.head().filter(|_| !own.contains(&node.id)) else { continue };
                 let before = absent.len();
-                drive.each_chunk(head, |ids| {
+                drive.contents().each_chunk(head, |ids| {
                     ids.iter().for_each(|id| _ = absent.remove(id));
                     Ok(())
                 })?;
@@ -188,7 +188,7 @@ impl ChunkUpload {
     /// `Unavailable` if the server has the page, but in none of `files`; errors from the store and the
     /// server.
     fn page(&self, files: &[NodeId], id: &ChunkId) -> Result<Option<Bytes>> {
-        let here = self.drive.try_chunk_once(id).map_or_else(|| self.drive.chunks().get(id), Ok);
+        let here = self.drive.contents().try_chunk_once(id).map_or_else(|| self.drive.chunks().get(id), Ok);
         match here {
             Err(error) if is_absent(error.kind()) => self.drive.chunks().check_index()?,
             page => return page.map(Some),

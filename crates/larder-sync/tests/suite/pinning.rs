@@ -56,7 +56,7 @@ fn a_folder_that_cannot_be_listed_delays_no_other_pin() {
     let pinner = Pinner::start(drive.clone()).expect("a thread starts").expect("the drive has rules");
     let node = drive.catalog().node(file).expect("node exists");
     let end = Instant::now() + LONG;
-    while drive.residency(&node).expect("the index is readable").bytes < BYTES as u64 {
+    while drive.contents().residency(&node).expect("the index is readable").bytes < BYTES as u64 {
         assert!(Instant::now() < end, "the pinned file was not fetched");
         thread::yield_now();
     }

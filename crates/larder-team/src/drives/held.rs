@@ -34,7 +34,7 @@ impl Drives {
     ) -> Result<()> {
         let device = device_of(by)?;
         let drive = self.open(project)?;
-        if !drive.has_held() && project != ProjectNumber::HOME {
+        if !drive.held().any() && project != ProjectNumber::HOME {
             self.check_place(project)?;
         }
         self.holders.fetch_from_holders(project, &drive)?;
@@ -74,7 +74,7 @@ impl Drives {
         self.records.each(|Versioned { record: other, .. }: Versioned<Project>| {
             let is_active = other.number != ProjectNumber::HOME && other.purge_at.is_none();
             // Since the last start, perhaps no one has opened it. One that cannot be opened has no threads.
-            if is_active && self.open(other.number).is_ok_and(|drive| drive.has_held()) {
+            if is_active && self.open(other.number).is_ok_and(|drive| drive.held().any()) {
                 all += 1;
                 own += usize::from(other.payer == payer);
             }

@@ -17,7 +17,6 @@ use larder_store::{Durability, Op, ProjectStore};
 use parking_lot::Mutex;
 use quota::{PayerQuota, QuotaShare};
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 /// The drives of all projects, with their quotas. Others reach a drive only through [`crate::Access`].
@@ -109,7 +108,7 @@ impl Drives {
     /// Frees what a deleted project needs to read contents that devices hold.
     pub(crate) fn end_fetching(&self, number: ProjectNumber) {
         let mut drives = self.opened.lock();
-        let is_held = drives.get(&number).is_some_and(|drive| drive.has_held());
+        let is_held = drives.get(&number).is_some_and(|drive| drive.held().any());
         let closed = if is_held { drives.remove(&number) } else { None };
         drop(drives);
         if let Some(drive) = closed {
@@ -147,8 +146,8 @@ impl Drives {
     }
 
     fn apply_settings(&self, drive: &Drive, project: &Project) {
-        drive.quota().store(project.quota_bytes.unwrap_or(NO_QUOTA), Ordering::Relaxed);
-        drive.keep_history_for(self.history_ns(project));
+        drive.quota().set(project.quota_bytes.unwrap_or(NO_QUOTA));
+        drive.retention().keep_history_for(self.history_ns(project));
     }
 
     /// Purges the history of all projects but `home`, and removes their settings of deleted devices. Returns
@@ -180,7 +179,8 @@ impl Drives {
         let mut count = 0;
         self.records.each(|Versioned { record: project, .. }: Versioned<Project>| {
             if !project.is_purged {
-                count += self.open(project.number)?.purge_deleted_in(actor, &DrivePath::default())?;
+                count +=
+                    self.open(project.number)?.history().purge_deleted_in(actor, &DrivePath::default())?;
             }
             Ok(())
         })?;
@@ -192,7 +192,7 @@ impl Drives {
         // A shorter retention may apply by now.
         self.renew_settings(project.number)?;
         self.forget_former_devices(&drive)?;
-        Ok(drive.purge_history()?.count)
+        Ok(drive.retention().purge_history()?.count)
     }
 
     /// Removes the rules and the id ranges of deleted devices. In `home`, the deletion of a device removes
@@ -221,8 +221,9 @@ impl Drives {
     /// Returns the present retention time of a project's history.
     pub(crate) fn history_ns(&self, project: &Project) -> i64 {
         let own = project.history_days.map(|days| i64::from(days).saturating_mul(DAY_NS));
-        let chosen = own.unwrap_or_else(|| self.home.history_ns());
-        let former = project.former_history.filter(|former| self.home.accepted_now() < former.until);
+        let chosen = own.unwrap_or_else(|| self.home.retention().history_ns());
+        let former =
+            project.former_history.filter(|former| self.home.retention().accepted_now() < former.until);
         former.map_or(chosen, |former| chosen.max(former.length_ns))
     }
 }

@@ -67,9 +67,9 @@ impl Drives {
         Ok(sizes.fold(0, u64::saturating_add))
     }
 
-    /// Returns the bytes of the files in a project, as all doors show them: see [`Drive::usage`].
+    /// Returns the bytes of the files in a project, as all doors show them.
     pub(crate) fn shown_size(&self, number: ProjectNumber) -> u64 {
-        self.size(number, |drive| Ok(drive.usage()?.used_bytes))
+        self.size(number, |drive| Ok(drive.quota().usage()?.used_bytes))
     }
 
     /// Returns the bytes of the files in a project, without deleted ones. This can take minutes.
@@ -113,7 +113,7 @@ impl Drives {
         {
             return Ok(bytes);
         }
-        let bytes = share.left(|other| self.size(other, Drive::known_bytes));
+        let bytes = share.left(|other| self.size(other, |drive| drive.quota().known_bytes()));
         *share.known_left.lock() = Some((now, bytes));
         Ok(bytes)
     }

@@ -29,7 +29,7 @@ impl Holders {
         let ChunksOfFile { drive, file, ids } = wanted;
         // The request for the chunks reports that there is no such file.
         let Ok(node) = drive.node(file) else { return Ok(Vec::new()) };
-        let mut holders = drive.held_content(&node)?.map(|held| held.holders).unwrap_or_default();
+        let mut holders = drive.held().content(&node)?.map(|held| held.holders).unwrap_or_default();
         holders.retain(|holder| self.is_reachable(by, project, &holder.device));
         if !holders.is_empty() {
             let rejected = self.source_devices(project, file).rejected;

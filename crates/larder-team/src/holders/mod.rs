@@ -181,7 +181,7 @@ impl Holders {
 
     /// Does the same in any case.
     pub(crate) fn fetch_from_holders(self: &Arc<Self>, project: ProjectNumber, drive: &Drive) -> Result<()> {
-        if drive.has_held() {
+        if drive.held().any() {
             return Ok(());
         }
         // This comes first: from now on, manifests may list chunks that the project does not possess.
@@ -189,7 +189,7 @@ impl Holders {
         let cache = self.store.held_cache();
         let catalog = self.store.catalog(project, self.clock.now())?;
         let source = HolderChunks::new(Arc::downgrade(self), project, catalog, cache.clone());
-        drive.fetch_held_from(Arc::new(source), &cache)
+        drive.held().fetch_from(Arc::new(source), &cache)
     }
 
     /// Returns the devices that hold the content of a file; none for a file that is at the server.
@@ -197,7 +197,7 @@ impl Holders {
     /// # Errors
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub fn of_file(&self, project: ProjectNumber, drive: &Drive, file: &Node) -> Result<Vec<ListedHolder>> {
-        match drive.held_content(file)? {
+        match drive.held().content(file)? {
             Some(held) => self.listed_holders(project, &held),
             None => Ok(Vec::new()),
         }

@@ -133,7 +133,7 @@ impl Invites {
         if all.len() < INVITES_MAX {
             return Ok(());
         }
-        let now = self.home.accepted_now();
+        let now = self.home.retention().accepted_now();
         let spent = all.iter().find(|invite| invite.record.is_spent(now));
         let full =
             || Error::denied(format!("{} has {INVITES_MAX} invitations: remove one first", project.name));

@@ -192,7 +192,7 @@ impl Records {
 
     /// Returns true once a record with this expiry counts as absent.
     pub(crate) fn has_expired(&self, expires: Option<Timestamp>) -> bool {
-        expires.is_some_and(|end| end <= self.home.accepted_now())
+        expires.is_some_and(|end| end <= self.home.retention().accepted_now())
     }
 
     /// Returns the first record with this key in an index, or with this key itself, also if it has expired.
@@ -297,7 +297,7 @@ impl Records {
         }
         if outcome.as_ref().is_ok_and(|committed| !committed.changes.is_empty()) {
             // Followers of a project's feed wait for notifications of its drive, or of this one.
-            self.home.notify_records();
+            self.home.subscribers().notify_records();
         }
         outcome.map(drop)
     }
@@ -315,7 +315,7 @@ impl Records {
     fn entry(&self, event: AuditEvent, at: Timestamp) -> AuditEntry {
         let mut random = [0; 8];
         (self.random)(&mut random);
-        let expires = Timestamp(self.home.known_now().0.saturating_add(self.audit_ns));
+        let expires = Timestamp(self.home.retention().known_now().0.saturating_add(self.audit_ns));
         let is_limited = event.is_limited;
         let entry = AuditEntry::new(event, at, random, expires);
         if is_limited { self.audit_budget.counted(entry) } else { entry }
@@ -354,7 +354,7 @@ impl Records {
 
     /// Returns the range of the times until now, in an index by time.
     pub(crate) fn until_now(&self) -> RecordRange {
-        RecordRange::Below(ordered(self.home.accepted_now()).to_vec())
+        RecordRange::Below(ordered(self.home.retention().accepted_now()).to_vec())
     }
 
     /// Returns a version for cache invalidation. It grows with each change of accounts, tokens, sessions,

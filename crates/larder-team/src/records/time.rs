@@ -14,11 +14,11 @@ impl Records {
     /// weeks, its clock is too far ahead to be accepted. What has ended by this clock is refused, but not
     /// removed.
     pub(crate) fn latest_now(&self) -> Timestamp {
-        self.clock.now().max(self.home.known_now())
+        self.clock.now().max(self.home.retention().known_now())
     }
 
     /// Returns the time that is `length_ns` nanoseconds from now.
     pub(crate) fn end_after(&self, length_ns: i64) -> Timestamp {
-        Timestamp(self.home.known_now().0.saturating_add(length_ns))
+        Timestamp(self.home.retention().known_now().0.saturating_add(length_ns))
     }
 }

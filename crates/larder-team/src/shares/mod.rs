@@ -172,7 +172,7 @@ impl ShareLinks {
         downloads: Option<u64>,
         files: Option<u64>,
     ) -> Result<()> {
-        if expires.is_some_and(|end| end <= self.home.accepted_now()) {
+        if expires.is_some_and(|end| end <= self.home.retention().accepted_now()) {
             return Err(Error::invalid("expires: expected a time in the future"));
         }
         if downloads == Some(0) || (downloads.is_some() && !kind.shows()) {

@@ -333,7 +333,7 @@ impl Transfers {
 
 /// Returns true if a time has come.
 fn has_come(home: &Drive, at: Timestamp) -> bool {
-    at <= home.accepted_now()
+    at <= home.retention().accepted_now()
 }
 
 /// Returns the time since the machine started.

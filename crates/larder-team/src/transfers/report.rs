@@ -77,18 +77,18 @@ impl Transfers {
 /// no hash is known, or if that is not the `claimed` one: a device may have reported a wrong one. Otherwise,
 /// the end of each transfer would read a published file.
 fn hash_at_server(drive: &Drive, content: &Head, claimed: Option<&str>) -> Result<Option<String>> {
-    let known = drive.content_hash(content)?.map(|hash| hash.to_string());
+    let known = drive.hashes().get(content)?.map(|hash| hash.to_string());
     if known.is_some() && known.as_deref() == claimed {
         return Ok(known);
     }
-    Ok(drive.computed_hash(content)?.map(|hash| hash.to_string()))
+    Ok(drive.hashes().compute(content)?.map(|hash| hash.to_string()))
 }
 
 /// Returns the BLAKE3 hash of a content if `hash` is its SHA-256 hash. Any other hash stays as it is, also
 /// for a content that cannot be read within some seconds.
 pub(super) fn blake3_for(drive: &Drive, content: &Head, hash: &str) -> Result<String> {
     let mut hasher = FileHasher::default();
-    let is_read = drive.visit_content(content, |bytes| hasher.update(bytes))?;
+    let is_read = drive.hashes().visit_content(content, |bytes| hasher.update(bytes))?;
     let found = if is_read { hasher.blake3_if(hash) } else { None };
     Ok(found.map_or_else(|| hash.to_owned(), |found| found.to_string()))
 }

@@ -48,7 +48,7 @@ impl Transfers {
             let kind = if node.is_folder() { ErrorKind::IsADirectory } else { ErrorKind::Invalid };
             return Err(Error::new(kind, format!("{path} is not a file")));
         };
-        let known = entered.drive.content_hash(head)?.map(|hash| hash.to_string());
+        let known = entered.drive.hashes().get(head)?.map(|hash| hash.to_string());
         let hash = match hash {
             Some(hash) if known.as_ref() != Some(hash) => Some(blake3_for(&entered.drive, head, hash)?),
             hash => hash.clone(),

@@ -15,8 +15,8 @@ use larder_policy::transfer::{TransferInput, TransferSource};
 /// `Corrupt` for a damaged record; errors of the catalog.
 pub(super) fn devices_with(drive: &Drive, file: &Node) -> Result<Vec<String>> {
     let mut devices = Vec::new();
-    if let Some((held, head)) = drive.held_content(file)?.zip(file.head())
-        && drive.lacks(head)?
+    if let Some((held, head)) = drive.held().content(file)?.zip(file.head())
+        && drive.held().lacks(head)?
     {
         for holder in held.holders {
             // It may have the content in several files.
@@ -67,7 +67,7 @@ impl Transfers {
             return Ok(None);
         }
         let Some(content) = requested_content(drive, transfer)? else { return Ok(None) };
-        Ok((!drive.lacks(&content)?).then_some(TransferInput::Online(TransferSource::Server)))
+        Ok((!drive.held().lacks(&content)?).then_some(TransferInput::Online(TransferSource::Server)))
     }
 
     /// Updates the open transfers from a device that has come or left, or was paused or resumed. Beyond

@@ -256,14 +256,14 @@ impl Uploads {
 
     /// Returns an upload with the present time as its last use, and with the end that follows from it.
     fn used_now(&self, upload: Upload) -> Upload {
-        let used = self.home.known_now();
+        let used = self.home.retention().known_now();
         let kept_ns = i64::from(self.settings.kept_days).saturating_mul(DAY_NS);
         Upload { used, until: Timestamp(used.0.saturating_add(kept_ns)), ..upload }
     }
 
     /// Returns true if the last use of an upload was less than `ns` nanoseconds ago.
     fn was_used_within(&self, upload: &Upload, ns: i64) -> bool {
-        let unused_ns = self.home.known_now().0.saturating_sub(upload.used.0);
+        let unused_ns = self.home.retention().known_now().0.saturating_sub(upload.used.0);
         // A clock that was ahead may have left a time in the future.
         (0..ns).contains(&unused_ns)
     }

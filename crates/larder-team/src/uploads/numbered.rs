@@ -114,7 +114,7 @@ impl Uploads {
         let replaced_bytes = replaced.map_or(0, |kept| kept.record.head.size_bytes);
         let other_bytes = receipt.record.received_bytes.saturating_sub(replaced_bytes);
         let bytes = other_bytes.saturating_add(size_bytes.max(1));
-        drive.check_room(bytes)?;
+        drive.quota().check_room(bytes)?;
         retry(|| self.reserve_more(&drive, &upload.key, bytes))?;
         self.begin_piece(by, id, number)
     }

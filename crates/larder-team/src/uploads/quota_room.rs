@@ -43,7 +43,7 @@ impl Uploads {
     /// `QuotaExceeded` if that would not suffice: then all of them stay. `Conflict` after a removal, which
     /// has changed what the caller has read. Errors of the store.
     pub(super) fn make_room_in_quota(&self, drive: &Drive, new: &Upload, open_bytes: u64) -> Result<()> {
-        let Some(QuotaExcess { bytes, refusal }) = drive.excess(open_bytes)? else { return Ok(()) };
+        let Some(QuotaExcess { bytes, refusal }) = drive.quota().excess(open_bytes)? else { return Ok(()) };
         // Most often, files fill the quota. Then the uploads of all members need not be read.
         if bytes > self.records.guard(&reserved_in(new.project))?.record.count {
             return Err(refusal);

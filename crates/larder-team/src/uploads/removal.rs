@@ -29,7 +29,7 @@ impl Uploads {
     /// # Errors
     /// `Corrupt` for damaged data; the first error of the store. The other uploads are removed nevertheless.
     pub(crate) fn end_expired_uploads(&self) -> Result<()> {
-        let now = self.home.accepted_now();
+        let now = self.home.retention().accepted_now();
         self.remove_uploads(Upload::BY_UNTIL, &self.records.until_now(), |upload| upload.until < now)
     }
 

@@ -195,7 +195,7 @@ impl Uploads {
         }
         if upload.is_numbered {
             // Several long pieces may have begun while there was room for each of them.
-            drive.check_room(after.received_bytes)?;
+            drive.quota().check_room(after.received_bytes)?;
             self.reserve_more(&drive, &upload.key, after.received_bytes)?;
         }
         let mut changes = RecordChanges::default();

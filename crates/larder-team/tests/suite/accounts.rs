@@ -249,7 +249,7 @@ fn a_removed_user_leaves_nothing_to_a_later_one() {
         timeout_s: 60,
     };
     team.home().locks().acquire(&actor, request).expect("the folder is free");
-    let mark = team.home().favourite_ops("ann", NodeId::ROOT, true).expect("the marks are readable");
+    let mark = team.home().favourites().ops("ann", NodeId::ROOT, true).expect("the marks are readable");
     team.home().commit(&actor, Vec::new(), mark, Durability::Process).expect("the mark is stored");
 
     // The disk fails after the first commit, in which she loses her access.
@@ -270,7 +270,7 @@ fn a_removed_user_leaves_nothing_to_a_later_one() {
     assert_eq!(team.tokens().count("ann").expect("the record is readable"), 0);
     let locks = team.home().locks().covering(NodeId::ROOT);
     assert!(locks.expect("the locks are readable").is_empty());
-    assert_eq!(team.home().favourites("ann").expect("the marks are readable"), []);
+    assert_eq!(team.home().favourites().list("ann").expect("the marks are readable"), []);
     team.remove_user(&operator(), "ann").expect("she is removed at once");
     assert_eq!(refusal(team.remove_user(&operator(), "ann")), ErrorKind::NotFound);
     assert_eq!(refusal(team.remove_user(&operator(), "ben")), ErrorKind::Denied, "the last owner");

@@ -40,7 +40,7 @@ fn no_user_takes_all_places_for_published_folders() {
     team.projects().delete(&bob, &projects[20].id).expect("an owner may");
     team.projects().restore(&bob, &projects[0].id).expect("there is a place again");
     let entered = team.access().enter(&bob, &projects[0].id, ProjectAction::Read).expect("an owner may");
-    assert!(entered.drive.has_held());
+    assert!(entered.drive.held().any());
 
     // A new start opens no project, but each still has its place.
     drop((entered, team));

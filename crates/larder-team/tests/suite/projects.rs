@@ -39,7 +39,7 @@ fn ids(listed: &[ListedProject]) -> Vec<&str> {
 }
 
 fn folder(entered: &ProjectHandle) -> Vec<String> {
-    let entries = entered.drive.list(NodeId::ROOT, None, 1000).expect("the folder is readable");
+    let entries = entered.drive.tree().list(NodeId::ROOT, None, 1000).expect("the folder is readable");
     entries.iter().map(|entry| entry.name.to_string()).collect()
 }
 

@@ -6,7 +6,6 @@ use larder_drive::{Actor, Door, NO_QUOTA};
 use larder_store::catalog::NewNode;
 use larder_store::{Durability, Op};
 use larder_team::{Caller, HOME, ProjectAction, ProjectChange, ProjectHandle, Team, UserChange, retry};
-use std::sync::atomic::Ordering;
 
 /// Sets the quota of a user.
 fn limit_user(team: &Team, name: &str, bytes: u64) {
@@ -35,7 +34,7 @@ fn projects_share_the_quota_of_their_payer() {
         store.clock.advance(SECOND);
         team.access().enter(&ann, project, ProjectAction::Write).expect("she may enter the project").drive
     };
-    let quota = |project: &str| enter(project).size_limit().expect("the records are readable");
+    let quota = |project: &str| enter(project).quota().size_limit().expect("the records are readable");
     assert_eq!(quota(&work), NO_QUOTA);
     limit_user(&team, "ann", 100);
     assert_eq!((quota(&work), quota(&photos)), (100, 100));
@@ -102,7 +101,7 @@ fn members_see_nothing_of_the_payers_other_projects() {
     };
     let seen = |by: &Caller| {
         let ProjectHandle { drive, seen_by, .. } = enter(by, &photos.id);
-        drive.usage_seen_by(seen_by).expect("the usage is known")
+        drive.quota().usage_seen_by(seen_by).expect("the usage is known")
     };
     let before = seen(&ben);
     write(&enter(&ann, &work.id).drive, "file", 60).expect("it fits");
@@ -113,7 +112,7 @@ fn members_see_nothing_of_the_payers_other_projects() {
     assert_eq!(seen(&Caller::operator("ben")).available_bytes, 40, "an admin");
 
     let drive = enter(&ben, &photos.id).drive;
-    for refused in [drive.check_room(41), write(&drive, "file", 41)] {
+    for refused in [drive.quota().check_room(41), write(&drive, "file", 41)] {
         let error = refused.expect_err("the space of ann is used up");
         assert_eq!(error.kind(), ErrorKind::QuotaExceeded);
         assert!(!error.to_string().contains(|c: char| c.is_ascii_digit()), "{error}");
@@ -135,16 +134,19 @@ fn no_request_waits_for_a_quota() {
     // Otherwise, the request would have to wait on another thread.
     let entered =
         team.access().try_enter(&ann, "work", ProjectAction::Write).expect("she may enter the project");
-    assert_eq!(entered.expect("the drive is open").drive.size_limit().expect("the record is readable"), 100);
+    assert_eq!(
+        entered.expect("the drive is open").drive.quota().size_limit().expect("the record is readable"),
+        100
+    );
 }
 
 #[test]
 fn home_has_a_quota_of_its_own() {
     let (team, store) = team();
     limit_project(&team, HOME, Some(50));
-    assert_eq!(team.home().quota().load(Ordering::Relaxed), 50, "mounts send no requests");
+    assert_eq!(team.home().quota().own_bytes(), 50, "mounts send no requests");
     let team = store.open().expect("the team opens again");
-    assert_eq!(team.home().quota().load(Ordering::Relaxed), 50);
+    assert_eq!(team.home().quota().own_bytes(), 50);
     let renamed = ProjectChange { history_days: Some(Some(1)), ..ProjectChange::default() };
     let seen = team.projects().listed(&operator(), HOME).expect("an admin sees it").project;
     assert_eq!(refusal(team.projects().change(&operator(), &seen, renamed)), ErrorKind::Denied);

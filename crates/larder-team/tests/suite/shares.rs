@@ -350,7 +350,7 @@ fn a_link_opens_nothing_that_was_deleted_for_good() {
     assert!(open(&team, &secret).is_ok());
     drive.remove(&actor, NodeId::ROOT, &name("top"), Unlink::Tree).expect("the folder is deleted");
     let root = DrivePath::parse("").expect("the path is valid");
-    let deleted = drive.deleted_in(&root, None, 10).expect("the folder is readable").entries;
-    drive.purge_deleted(&actor, &deleted[0].gone).expect("the folder is deleted for good");
+    let deleted = drive.history().deleted_in(&root, None, 10).expect("the folder is readable").entries;
+    drive.history().purge_deleted(&actor, &deleted[0].gone).expect("the folder is deleted for good");
     assert_eq!(refusal(open(&team, &secret)), ErrorKind::NotFound);
 }

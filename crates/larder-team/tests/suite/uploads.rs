@@ -72,7 +72,7 @@ fn read(team: &Team, by: &Caller, path: &str) -> (Vec<u8>, usize) {
     loop {
         let part = reader.read(bytes.len() as u64, usize::MAX).expect("the file is readable");
         if part.is_empty() {
-            return (bytes, drive.versions(&path).expect("the file exists").len());
+            return (bytes, drive.history().versions(&path).expect("the file exists").len());
         }
         bytes.extend_from_slice(&part);
     }
@@ -93,7 +93,7 @@ fn pieces_arrive_in_any_order_and_again() {
     assert_eq!((status.completed_pieces(), status.piece_count(), status.published()), (5, 6, None));
     let missing = team.uploads().missing(&upload, 9).expect("the pieces are readable");
     assert!(missing.iter().eq([&(PIECE as u64..2 * PIECE as u64)]), "{missing:?}");
-    assert!(drive(&team, &ann).list(NodeId::ROOT, None, 9).expect("the folder is listed").is_empty());
+    assert!(drive(&team, &ann).tree().list(NodeId::ROOT, None, 9).expect("the folder is listed").is_empty());
 
     send_piece(&team, &ann, &id, 1, &file).expect("the piece is stored");
     let finished = team.uploads().finish(&ann, &id).expect("the file is published");

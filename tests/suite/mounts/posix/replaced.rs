@@ -137,7 +137,8 @@ fn a_reader_survives_deletion_replacement_and_restore() {
             }
             _ => {
                 let path = drive_path(text);
-                let restored = mount.change(|drive| drive.restore(&dav(), &path, RestorePoint::Latest, None));
+                let restored =
+                    mount.change(|drive| drive.history().restore(&dav(), &path, RestorePoint::Latest, None));
                 restored.expect("the path is restored");
             }
         }
@@ -289,7 +290,7 @@ fn old_content_is_kept_until_its_last_handle_is_closed() {
     mount.upload("f", b"first");
     let mut opened = File::open(mount.path("f")).expect("the file opens");
     mount.upload("f", b"second");
-    let purged = || mount.drive().purge_history_older(0).expect("the history is purged").count;
+    let purged = || mount.drive().retention().purge_history_older(0).expect("the history is purged").count;
     assert_eq!(purged(), 0, "content was purged while a handle was open");
     let mut text = String::new();
     opened.read_to_string(&mut text).expect("the text is read");

@@ -111,10 +111,14 @@ fn versions_that_were_deleted_for_good_are_not_counted() {
     assert_ne!(versions(), b"0");
     let drive = mount.drive();
     let actor = Actor::new(Door::Api, 0, 0, "owner");
-    for until in
-        drive.versions(&drive_path("f")).expect("there are versions").iter().filter_map(|state| state.until)
+    for until in drive
+        .history()
+        .versions(&drive_path("f"))
+        .expect("there are versions")
+        .iter()
+        .filter_map(|state| state.until)
     {
-        drive.purge_version(&actor, &drive_path("f"), until).expect("it is deleted for good");
+        drive.history().purge_version(&actor, &drive_path("f"), until).expect("it is deleted for good");
     }
     assert_eq!(versions(), b"0");
 }

@@ -30,7 +30,7 @@ fn text(number: u64) -> String {
 
 /// Returns how many of the folders exist.
 fn existing(world: &World) -> usize {
-    world.drive.list(NodeId(FIRST), None, usize::MAX).map_or(0, |entries| entries.len())
+    world.drive.tree().list(NodeId(FIRST), None, usize::MAX).map_or(0, |entries| entries.len())
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn many_new_nodes_share_few_commits() {
     let count = move |_: &CommitEvent<'_>| {
         counted.fetch_add(1, Ordering::Relaxed);
     };
-    let _subscription = world.drive.subscribe(Box::new(count), None);
+    let _subscription = world.drive.subscribers().subscribe(Box::new(count), None);
     let entries = creations(150);
     done(&world, &ed, &entries);
     assert_eq!((existing(&world), commits.load(Ordering::Relaxed)), (150, 1));

@@ -58,7 +58,7 @@ fn edit(owner: &Owner, head: &Head) -> Vec<OutboxStep> {
 /// Waits until the server has all of a content.
 fn wait_for(world: &World, head: &Head) {
     let began = Instant::now();
-    while world.drive.lacks(head).expect("the index answers") {
+    while world.drive.held().lacks(head).expect("the index answers") {
         assert!(began.elapsed() < PATIENCE, "the server does not fetch the rest");
         std::thread::yield_now();
     }
@@ -119,7 +119,7 @@ fn a_large_copy_of_an_edit_is_completed_without_its_source() {
     copied.expect("the folder is copied");
     drive.remove(&actor(), NodeId::ROOT, &name("folder"), Unlink::Tree).expect("the source is deleted");
     world.clock.advance(1_000_000_000);
-    drive.purge_history_older(0).expect("the history is purged");
+    drive.retention().purge_history_older(0).expect("the history is purged");
     assert!(drive.catalog().node(owner.file.id).is_err(), "the source is still there");
     owner.serve(&world, |body, _| body.to_vec());
     wait_for(&world, &head);

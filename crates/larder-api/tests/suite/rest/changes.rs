@@ -212,7 +212,7 @@ fn an_atomic_batch_is_one_commit_or_none() {
     ] {
         together(&[&deltas[..999], &[last]].concat()).is_problem(status, kind);
     }
-    let moved = || world.drive.list(folder.id, None, 2000).expect("the folder is listed").len();
+    let moved = || world.drive.tree().list(folder.id, None, 2000).expect("the folder is listed").len();
     assert_eq!(moved(), 0);
 
     let answer = together(&deltas);
@@ -231,5 +231,5 @@ fn a_folder_has_the_size_of_all_files_below_it() {
     world.put(world.folder(folder.id, "b").id, "two", b"4444");
     let size = |path: &str| read(&world, &ann, &format!("files/{path}?meta"))["total_size"].clone();
     assert_eq!(json!(["", "a", "a/b", "a/one"].map(size)), json!([7, 6, 4, null]));
-    assert_eq!(world.drive.total_bytes(folder.id, 2).expect("the folder is read"), None);
+    assert_eq!(world.drive.tree().total_bytes(folder.id, 2).expect("the folder is read"), None);
 }

@@ -145,7 +145,7 @@ fn a_restore_whose_answer_was_not_stored_is_made_once() {
     let MultiStepRequest::Open(ids) = begun else { panic!("it is the first one") };
     let killed = Actor { op_id: Some(ids.id(0)), ..actor() };
     let path = DrivePath::parse("file").expect("the path is valid");
-    world.drive.restore(&killed, &path, RestorePoint::Latest, None).expect("the file is restored");
+    world.drive.history().restore(&killed, &path, RestorePoint::Latest, None).expect("the file is restored");
 
     let again = send(&world, Ok(&ann), &format!("POST {RESTORE}"), &[KEY], &body);
     assert_eq!((again.status, &again.json()["file"]["path"]), (200, &json!("file")));

@@ -77,7 +77,7 @@ fn long_files_show_the_hash_of_their_present_content() {
     let world = World::new();
     let vic = caller(&world, "vic");
     let hash_of = |file: &str| read(&world, &vic, &format!("files/{file}"))["hash"].clone();
-    let work = || while !world.drive.hash_contents() {};
+    let work = || while !world.drive.hashes().compute_some() {};
     let [old, new] = [5 << 20, 3 << 20].map(random);
     let [old_hash, new_hash] = [&old, &new].map(|bytes| json!(ChunkId::from_body(bytes).to_string()));
     let film = world.put(ROOT, "film", &old);

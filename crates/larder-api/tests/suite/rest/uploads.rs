@@ -109,7 +109,7 @@ fn chunks_in_any_order_become_one_file() {
     let published = json!({ "path": "a.bin", "version": node.version, "hash": null });
     assert_eq!((&done.json()["completed"], &done.json()["file"]), (&json!(true), &published));
     assert_eq!(send_last().body, done.body, "a repeated last chunk gets the same answer");
-    while !world.drive.hash_contents() {}
+    while !world.drive.hashes().compute_some() {}
     assert_eq!(send_last().body, done.body, "also once the server knows the hash of the file");
     world.put(NodeId::ROOT, "a.bin", b"newer");
     assert_eq!(send_last().body, done.body, "and after a change of the file");

@@ -340,7 +340,7 @@ impl World {
         let mut lazy_manifest =
             LazyManifest::new(node.head().expect("the node is a file")).expect("the content is consistent");
         while lazy_manifest.manifest().is_none() {
-            let page = |id: &ChunkId| self.drive.chunk(node.id, id).map(Some);
+            let page = |id: &ChunkId| self.drive.contents().chunk(node.id, id).map(Some);
             lazy_manifest.expand_pages(&(0..u64::MAX), page).expect("the pages are readable");
         }
         lazy_manifest.manifest().expect("the manifest is complete")

@@ -120,7 +120,7 @@ impl Entries for Favourites {
             let Some(path) = existing(self.service.drive.path_of(self.folder))? else { return Ok(true) };
             self.top = ParsedUrl::In { project, path, slash: true }.href(&self.service.settings, true);
             self.parents.clear();
-            self.marked = self.service.drive.favourites(&self.user.name)?.into_iter();
+            self.marked = self.service.drive.favourites().list(&self.user.name)?.into_iter();
             return Ok(true);
         };
         let Some(node) = existing(self.service.drive.node(id))? else { return Ok(true) };

@@ -95,7 +95,7 @@ impl Search {
             }
             let service = call.service.clone().about(&ParsedUrl::root(project));
             let favourites: HashSet<NodeId> =
-                service.drive.favourites(&call.user.name)?.into_iter().collect();
+                service.drive.favourites().list(&call.user.name)?.into_iter().collect();
             self.scan(&service, &favourites, &mut |FoundEntry { path, node }, found_by| {
                 let name = path.names().last().unwrap_or(&shown.name).to_string_lossy();
                 let is_favourite = favourites.contains(&node.id);
@@ -134,7 +134,7 @@ impl Search {
             return Ok(());
         }
         if needed.iter().all(|condition| matches!(condition, Condition::Changed(_))) {
-            drive.recent_files(MATCHES_MAX)?.into_iter().for_each(|found| compare(found, None));
+            drive.search().recent(MATCHES_MAX)?.into_iter().for_each(|found| compare(found, None));
             return Ok(());
         }
         let name = needed.iter().find_map(|condition| match condition {
@@ -143,7 +143,7 @@ impl Search {
         });
         let mut after = None;
         for _ in 0..PAGES_MAX {
-            let page = drive.search_names(name.unwrap_or_default(), after.as_ref(), NAMES_AT_ONCE)?;
+            let page = drive.search().by_name(name.unwrap_or_default(), after.as_ref(), NAMES_AT_ONCE)?;
             page.entries.into_iter().for_each(|found| compare(found, name));
             after = page.next;
             if after.is_none() {

@@ -47,7 +47,7 @@ fn favourites_of_a_user_are_listed_and_change_no_file() {
     assert_eq!(favourites(&world, "/"), ["/home/a%20b/", "/home/a%20b/f", "/home/g"]);
     assert_eq!(favourites(&world, "/home/a%20b"), ["/home/a%20b/", "/home/a%20b/f"]);
 
-    assert_eq!(world.server.drive.favourites("ben").expect("the marks are readable"), []);
+    assert_eq!(world.server.drive.favourites().list("ben").expect("the marks are readable"), []);
 
     let to = format!("{FILES}/home/renamed");
     world.send("MOVE", "/home/a%20b/f", &[("Destination", &to)], "");
@@ -119,7 +119,7 @@ fn favourites_in_other_folders_cost_little() {
         deep = make(deep, number);
     }
     for number in 0..DEPTH {
-        let ops = drive.favourite_ops("ann", make(deep, number), true).expect("there is room");
+        let ops = drive.favourites().ops("ann", make(deep, number), true).expect("there is room");
         drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("the mark is stored");
     }
     world.send("MKCOL", "/home/other", &[], "");

@@ -54,7 +54,7 @@ fn create_held(server: &Server, devices: &[&str]) {
 /// Creates files in `d` with a content that only these devices have.
 fn publish(server: &Server, devices: &[&str], head: &Head, files: &[String]) {
     let drive = &server.drive;
-    drive.fetch_held_from(Arc::new(Paused::default()), &Arc::default()).expect("the drive can fetch");
+    drive.held().fetch_from(Arc::new(Paused::default()), &Arc::default()).expect("the drive can fetch");
     let parent = server.node("d").id;
     let first = drive.catalog().new_id().expect("an id is reserved");
     let holders = devices.iter().map(|device| Holder { device: (*device).to_owned(), node: first });

@@ -5,8 +5,8 @@
 
 use super::backlog::{HashBacklog, is_wanted};
 use super::content_hasher::ContentHasher;
-use super::{commit, store_hash};
-use crate::{Clock, Drive, DriveParts};
+use super::{Hashes, commit, store_hash};
+use crate::{Clock, DriveParts};
 use larder_core::Result;
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::Mutex;
@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 /// The time after which a call begins no further turn, and the length of a project's turn.
 const CALL_TIME: Duration = Duration::from_millis(10);
 
-impl Drive {
+impl Hashes {
     /// Computes the hashes of long contents for a while, in all projects of the server that are in use.
     /// Returns true when nothing is left to do for now. A call takes some 10 ms. Only one at a time works.
     ///
-    /// [`Drive::content_hash`] returns them.
-    pub fn hash_contents(&self) -> bool {
-        let mut turns = self.hashes.turns.lock();
-        turns.projects.extend(std::mem::take(&mut *self.hashes.opened.lock()));
+    /// [`Hashes::get`] returns them.
+    pub fn compute_some(&self) -> bool {
+        let mut turns = self.background.turns.lock();
+        turns.projects.extend(std::mem::take(&mut *self.background.opened.lock()));
         let end = Instant::now() + CALL_TIME;
         while turns.idle < turns.projects.len() {
             if Instant::now() >= end {

@@ -1,7 +1,7 @@
 //! Reads one content and hashes it, a part at a time. `background` does this for all files in turn. A
 //! request that needs a hash at once does it for its file.
 
-use crate::drive::read::read_extent;
+use crate::drive::content::read_extent;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, Head, ManifestCursor, ManifestEntry, Result};
 use larder_store::ChunkStore;

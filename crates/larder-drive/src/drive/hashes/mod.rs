@@ -17,14 +17,15 @@ mod backlog;
 mod content_hasher;
 
 pub(crate) use background::ContentHashes;
-pub(super) use content_hasher::ContentHasher;
 
-use super::Drive;
-use content_hasher::{needs_record, next_part};
+use crate::{DriveParts, HeldContents};
+use content_hasher::{ContentHasher, needs_record, next_part};
 use larder_core::{ChunkId, Error, ErrorKind, Head, ManifestCursor, Result, Timestamp, stop};
 use larder_store::catalog::{HeldContent, RawTable};
 use larder_store::{Catalog, Commit, Durability, Op};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The longest time for which a request computes a hash. Most files of 10 GB take less.
@@ -55,57 +56,72 @@ pub fn store_hash(head: &Head, hash: ChunkId) -> Option<Op> {
     needs_record(head).then(|| Op::SetRecord { table: RawTable::Hashes, key: head.digest().to_vec(), value })
 }
 
-impl Drive {
+/// The hashes of the contents of a project.
+pub struct Hashes {
+    parts: DriveParts,
+    held: Arc<HeldContents>,
+    background: Arc<ContentHashes>,
+    /// The hashes for which a request had too little time, the latest first.
+    unfinished: Mutex<Vec<ContentHasher>>,
+}
+
+impl Hashes {
+    pub(super) fn new(parts: DriveParts, held: Arc<HeldContents>, background: Arc<ContentHashes>) -> Self {
+        Self { parts, held, background, unfinished: Mutex::default() }
+    }
+
     /// Returns the BLAKE3 hash of a content of this project, or `None` if it is not known. A server knows it
     /// for contents of up to some 100 KiB at once, and for those of up to 4 GiB some time after their commit.
     /// Otherwise it is the one that a device has reported, if the device holds the content.
     ///
     /// # Errors
     /// Errors of the index; `Corrupt` for a damaged record of a held content.
-    pub fn content_hash(&self, head: &Head) -> Result<Option<ChunkId>> {
-        match self.verified_hash(head)? {
-            None if self.has_held() => {
-                Ok(HeldContent::read(self.catalog(), head)?.and_then(|held| held.hash))
+    pub fn get(&self, head: &Head) -> Result<Option<ChunkId>> {
+        match self.verified(head)? {
+            None if self.held.any() => {
+                Ok(HeldContent::read(&*self.parts.catalog, head)?.and_then(|held| held.hash))
             }
             known => Ok(known),
         }
     }
 
     /// Does the same, but returns only what this server has found out itself.
-    pub(super) fn verified_hash(&self, head: &Head) -> Result<Option<ChunkId>> {
+    pub(super) fn verified(&self, head: &Head) -> Result<Option<ChunkId>> {
         if let Some(hash) = head.content_hash() {
             return Ok(Some(hash));
         }
-        stored_hash(self.catalog(), head)
+        stored_hash(&*self.parts.catalog, head)
     }
 
-    /// Does the same as [`Drive::content_hash`], but computes a hash that is not known. Returns `None` if
+    /// Does the same as [`Hashes::get`], but computes a hash that is not known. Returns `None` if
     /// that is not possible, because a part of the content is not here, or because the file is too long.
     ///
     /// # Errors
     /// `Unavailable` if it takes more than some seconds, or if the caller was stopped: another call goes on
     /// from there. Errors of the store.
-    pub fn computed_hash(&self, head: &Head) -> Result<Option<ChunkId>> {
-        if !needs_record(head) || self.verified_hash(head)?.is_some() {
-            return self.content_hash(head);
+    pub fn compute(&self, head: &Head) -> Result<Option<ChunkId>> {
+        if !needs_record(head) || self.verified(head)?.is_some() {
+            return self.get(head);
         }
-        let begun = self.unfinished_hashes.lock().extract_if(.., |hashing| hashing.head == *head).next();
+        let begun = self.unfinished.lock().extract_if(.., |hashing| hashing.head == *head).next();
         let mut hashing = begun.map_or_else(|| ContentHasher::new(head), Ok)?;
         let until = Instant::now() + REQUEST_TIME;
         while Instant::now() < until && stop::check().is_ok() {
-            let hash = match hashing.step(self.chunks()) {
+            let hash = match hashing.step(&*self.parts.chunks) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => {
-                    return self.content_hash(head);
+                    return self.get(head);
                 }
                 hash => hash?,
             };
             let Some(hash) = hash else { continue };
-            if let Err(error) = commit(self.catalog(), self.now(), Vec::from_iter(store_hash(head, hash))) {
+            if let Err(error) =
+                commit(&*self.parts.catalog, self.parts.clock.now(), Vec::from_iter(store_hash(head, hash)))
+            {
                 tracing::debug!(%error, "hash not stored");
             }
             return Ok(Some(hash));
         }
-        let mut unfinished = self.unfinished_hashes.lock();
+        let mut unfinished = self.unfinished.lock();
         unfinished.insert(0, hashing);
         unfinished.truncate(UNFINISHED_MAX);
         Err(Error::unavailable("the server is still computing the hash of the file"))
@@ -122,7 +138,7 @@ impl Drive {
         let until = Instant::now() + REQUEST_TIME;
         while Instant::now() < until {
             stop::check()?;
-            match next_part(&mut trail, done_bytes, self.chunks()) {
+            match next_part(&mut trail, done_bytes, &*self.parts.chunks) {
                 Ok(Some(bytes)) => {
                     visit(&bytes);
                     done_bytes += bytes.len() as u64;

@@ -1,6 +1,6 @@
 //! What a commit changes in the records of held contents: which devices have the chunks of its new contents.
 
-use crate::Drive;
+use super::HeldContents;
 use crate::retry_on_conflict;
 use larder_core::{
     Error, ErrorKind, Head, KeepHeld, Node, NodeContent, NodeId, PageWalk, Result, manifest, stop,
@@ -9,7 +9,7 @@ use larder_store::catalog::HeldContent;
 use larder_store::{Committed, Expect, Lease, Op};
 use std::cell::Cell;
 
-impl Drive {
+impl HeldContents {
     /// Calls `commit` with `expect` and `ops`, and with what these change in the records of held contents.
     /// Does so again if a device, or another commit, has changed these records in the meantime.
     pub(in crate::drive) fn with_holders(
@@ -38,7 +38,7 @@ impl Drive {
         are_copies: bool,
         commit: impl Fn(Vec<Expect>, Vec<Op>) -> Result<Committed>,
     ) -> Result<Committed> {
-        if !self.has_held() {
+        if !self.any() {
             return commit(expect, ops);
         }
         let is_outdated = Cell::new(false);
@@ -58,7 +58,7 @@ impl Drive {
     fn differs_from(&self, known: &[Expect]) -> Result<bool> {
         for expect in known {
             if let Expect::Record(table, key, value) = expect
-                && self.catalog().record(*table, key)? != *value
+                && self.parts.catalog.record(*table, key)? != *value
             {
                 return Ok(true);
             }
@@ -70,7 +70,7 @@ impl Drive {
     /// still refers to chunks that only the devices have. Its new chunks must stay here, so all of its chunks
     /// are kept.
     fn claims_in(&self, ops: &[Op], are_copies: bool) -> Result<Claims> {
-        let lease = self.chunks().lease();
+        let lease = self.parts.chunks.lease();
         let mut claims =
             Claims { known: Vec::new(), records: Vec::new(), lacking: Vec::new(), lease, are_copies };
         for op in ops {
@@ -97,7 +97,7 @@ impl Drive {
 
     /// Adds what a commit requires that gives `file` the content `head`.
     fn claim(&self, head: &Head, file: NodeId, is_new: bool, claims: &mut Claims) -> Result<()> {
-        let (held, expect) = HeldContent::expected(self.catalog(), head)?;
+        let (held, expect) = HeldContent::expected(&*self.parts.catalog, head)?;
         if held.is_none() && claims.are_copies {
             return Ok(());
         }
@@ -118,7 +118,7 @@ impl Drive {
 
     /// Returns the record of a content whose holders are known, after a commit to it.
     fn claimed(&self, head: &Head, held: HeldContent) -> Result<HeldContent> {
-        let at = self.now();
+        let at = self.parts.clock.now();
         // A user who commits to a complete content may have sent it, and then relies on this server.
         let is_kept = held.keep == KeepHeld::Always || !self.lacks(head)?;
         let keep = if is_kept { KeepHeld::Always } else { held.keep };
@@ -134,12 +134,12 @@ impl Drive {
         lease: &Lease,
     ) -> Result<Option<HeldContent>> {
         // There is none if the same commit creates the file.
-        let former = before.and_then(|id| self.catalog().node(id).ok());
+        let former = before.and_then(|id| self.parts.catalog.node(id).ok());
         let former = former.as_ref().and_then(Node::head);
         let mut pages = PageWalk::default();
         let mut shared = None;
         if let Some(former) = former {
-            if HeldContent::read(self.catalog(), former)?.is_some() {
+            if HeldContent::read(&*self.parts.catalog, former)?.is_some() {
                 // Cached chunks that both contents share could be deleted until this one refers to them.
                 shared = Some(lease);
             } else {
@@ -149,13 +149,13 @@ impl Drive {
         if !self.lacks_any(head, pages, shared)? {
             return Ok(None);
         }
-        let held = before.map_or(Ok(None), |before| self.held_in(before))?;
+        let held = before.map_or(Ok(None), |before| self.newest_in(before))?;
         let held = held.ok_or_else(|| {
             let what = "the content refers to parts of a file that only a device has";
             Error::new(ErrorKind::Conflict, what).advise("copy the whole file first")
         })?;
         let keep = KeepHeld::Always;
-        let at = self.now();
+        let at = self.parts.clock.now();
         Ok(Some(HeldContent { at, is_committed: true, keep, is_made: true, hash: None, ..held }))
     }
 
@@ -168,7 +168,7 @@ impl Drive {
                 continue;
             }
             // Each of these covers a thousand others.
-            let body = self.chunks().get(&page.id).ok();
+            let body = self.parts.chunks.get(&page.id).ok();
             let below = body.and_then(|body| manifest::decode_page(&body, page.len_bytes).ok());
             below.iter().flatten().for_each(|page| pages.skip(page.id, former.depth - 1));
         }

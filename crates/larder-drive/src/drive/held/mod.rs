@@ -11,19 +11,16 @@ mod states;
 
 pub use states::HeldStates;
 
-use super::Drive;
 use super::tree::is_concurrent_change;
 use crate::fetch::{self, ChunkSource, Chunks, Fetch, MissingChunks, ReadContext};
-use crate::{DriveParts, LocalState, retry_on_conflict};
-use larder_core::{
-    ChunkId, Head, KeepHeld, LazyManifest, Node, NodeId, PageWalk, Result, chunker, existing, stop,
-};
+use crate::{DriveParts, retry_on_conflict};
+use larder_core::{ChunkId, Head, KeepHeld, Node, NodeId, PageWalk, Result, chunker, existing, stop};
 use larder_policy::plan::Priority;
 use larder_store::catalog::{HOLDERS_MAX, HeldContent, Holder};
-use larder_store::{Durability, HeldCache, Lease, Op};
+use larder_store::{Commit, Durability, HeldCache, Lease, Op};
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Time limit for a read that waits for a device, which may have to start its program again.
@@ -33,10 +30,21 @@ const REST_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The assumed length of a chunk, in bytes: the mean.
 const SIZE_BYTES: u32 = chunker::AVG_BYTES as u32;
 
-impl Drive {
+/// The contents of a project that devices hold. On a device, there are none.
+pub struct HeldContents {
+    parts: DriveParts,
+    /// Fetches chunks from devices; not set while the project has no such contents.
+    fetch: OnceLock<Fetch>,
+}
+
+impl HeldContents {
+    pub(super) fn new(parts: DriveParts) -> Self {
+        Self { parts, fetch: OnceLock::new() }
+    }
+
     /// Makes this drive fetch missing chunks from `source`. `cache` limits how many of them are stored. Does
     /// nothing if there is a source already.
-    pub fn fetch_held_from(&self, source: Arc<dyn ChunkSource>, cache: &Arc<HeldCache>) -> Result<()> {
+    pub fn fetch_from(&self, source: Arc<dyn ChunkSource>, cache: &Arc<HeldCache>) -> Result<()> {
         if self.fetch.get().is_none() {
             let parts = DriveParts { chunks: cache.over(self.parts.chunks.clone()), ..self.parts.clone() };
             let settings = fetch::FetchSettings { deadline: DEADLINE, pause_holds_readers: false };
@@ -46,41 +54,32 @@ impl Drive {
         Ok(())
     }
 
-    /// Returns what fetches chunks from devices; `None` on a device, and for a project without such contents.
-    fn held_fetch(&self) -> Option<&Fetch> {
-        self.fetch.get().filter(|_| !self.is_mirror)
+    /// Returns what fetches chunks from devices; `None` for a project without such contents.
+    pub(super) fn fetch(&self) -> Option<&Fetch> {
+        self.fetch.get()
     }
 
     /// Returns true if devices hold contents of the project.
-    pub fn has_held(&self) -> bool {
-        self.held_fetch().is_some()
+    pub fn any(&self) -> bool {
+        self.fetch().is_some()
     }
 
     /// Returns the record of a file's content if devices hold it.
-    pub fn held_content(&self, file: &Node) -> Result<Option<HeldContent>> {
-        match file.head().filter(|_| self.has_held()) {
-            Some(head) => HeldContent::read(self.catalog(), head),
+    pub fn content(&self, file: &Node) -> Result<Option<HeldContent>> {
+        match file.head().filter(|_| self.any()) {
+            Some(head) => HeldContent::read(&*self.parts.catalog, head),
             None => Ok(None),
         }
     }
 
     /// Returns the name of a device that holds contents of the project; an empty one if it was removed.
     pub fn device_name(&self, id: &str) -> Result<String> {
-        self.held_fetch().map_or_else(|| Ok(String::new()), |fetch| fetch.device_name(id))
+        self.fetch().map_or_else(|| Ok(String::new()), |fetch| fetch.device_name(id))
     }
 
     /// Returns the names of the devices that have published a file. Those that were removed are left out.
-    ///
-    /// On a device, this asks the server, which may take some seconds, but only about a file that is not
-    /// completely on the device. For other files, and without an answer, the result is empty.
-    pub fn held_by(&self, file: &Node) -> Result<Vec<String>> {
-        if let Some(fetch) = self.fetching() {
-            let state = self.local_state(file)?.0;
-            let is_lacking = matches!(state, LocalState::Partial | LocalState::OnlineOnly);
-            let path = if is_lacking { self.path_of(file.id).ok() } else { None };
-            return Ok(path.map(|path| fetch.held_by(&path)).unwrap_or_default());
-        }
-        let holders = self.held_content(file)?.map(|held| held.holders).unwrap_or_default();
+    pub(super) fn device_names(&self, file: &Node) -> Result<Vec<String>> {
+        let holders = self.content(file)?.map(|held| held.holders).unwrap_or_default();
         let devices: BTreeSet<String> = holders.into_iter().map(|holder| holder.device).collect();
         let names = devices.iter().map(|device| self.device_name(device));
         let mut names = names.collect::<Result<Vec<String>>>()?;
@@ -90,8 +89,8 @@ impl Drive {
 
     /// Returns true if the project has the chunk. Needed only if contents may list others.
     pub(super) fn possesses(&self, id: &ChunkId) -> bool {
-        !self.has_held()
-            || self.chunks().missing(std::slice::from_ref(id)).is_ok_and(|missing| missing.is_empty())
+        !self.any()
+            || self.parts.chunks.missing(std::slice::from_ref(id)).is_ok_and(|missing| missing.is_empty())
     }
 
     /// Checks that a file can be read now: all of it is here, or a device that holds it is online.
@@ -99,8 +98,8 @@ impl Drive {
     /// # Errors
     /// `Unavailable`, with the devices that hold it; errors of the index.
     pub fn check_reachable(&self, file: &Node) -> Result<()> {
-        let Some((fetch, head)) = self.held_fetch().zip(file.head()) else { return Ok(()) };
-        if self.held_content(file)?.is_none() {
+        let Some((fetch, head)) = self.fetch().zip(file.head()) else { return Ok(()) };
+        if self.content(file)?.is_none() {
             return Ok(());
         }
         match fetch.refusal(file.id) {
@@ -110,12 +109,11 @@ impl Drive {
     }
 
     /// Does the same for chunks of file `of`.
-    ///
-    /// # Errors
-    /// Same as [`Drive::check_reachable`].
     pub fn check_chunks(&self, of: NodeId, ids: &[ChunkId]) -> Result<()> {
-        match self.held_fetch() {
-            Some(fetch) if !self.chunks().missing(ids)?.is_empty() => fetch.refusal(of).map_or(Ok(()), Err),
+        match self.fetch() {
+            Some(fetch) if !self.parts.chunks.missing(ids)?.is_empty() => {
+                fetch.refusal(of).map_or(Ok(()), Err)
+            }
             _ => Ok(()),
         }
     }
@@ -134,7 +132,7 @@ impl Drive {
     fn lacks_any(&self, head: &Head, mut pages: PageWalk, lease: Option<&Lease>) -> Result<bool> {
         let is_lacking = Cell::new(false);
         let read = |page: &ChunkId| {
-            let body = fetch::page_here(self.chunks(), page)?;
+            let body = fetch::page_here(&*self.parts.chunks, page)?;
             is_lacking.set(is_lacking.get() || body.is_none());
             Ok(body)
         };
@@ -146,38 +144,11 @@ impl Drive {
                 ids.iter().for_each(|id| lease.hold(id));
             }
             if !is_lacking.get() {
-                is_lacking.set(!self.chunks().missing(&ids)?.is_empty());
+                is_lacking.set(!self.parts.chunks.missing(&ids)?.is_empty());
             }
             Ok(lease.is_some() || !is_lacking.get())
         })?;
         Ok(is_lacking.get())
-    }
-
-    /// Calls `visit` with the chunks of a content, page by page, as far as its pages are here.
-    ///
-    /// # Errors
-    /// Errors of `visit`; otherwise the same as for [`Drive::lacks`].
-    pub fn each_chunk(&self, head: &Head, mut visit: impl FnMut(&[ChunkId]) -> Result<()>) -> Result<()> {
-        let read = |page: &ChunkId| fetch::page_here(self.chunks(), page);
-        PageWalk::default().visit(head, read, |extents, levels| {
-            if levels == 0 {
-                let ids = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole());
-                visit(&ids.collect::<Vec<ChunkId>>())?;
-            }
-            Ok(true)
-        })
-    }
-
-    /// Returns the manifest of a content, with those pages that are here.
-    ///
-    /// # Errors
-    /// `Corrupt` for an invalid manifest; `Unsupported` for too many chunks.
-    pub fn known_manifest(&self, head: &Head) -> Result<LazyManifest> {
-        let mut manifest = LazyManifest::new(head)?;
-        for _ in 0..head.depth {
-            manifest.expand_pages(&(0..head.size_bytes), |page| fetch::page_here(self.chunks(), page))?;
-        }
-        Ok(manifest)
     }
 
     /// Fetches the chunks in `needed` that this drive lacks, and then calls `then`, so that a later read has
@@ -193,9 +164,9 @@ impl Drive {
         soon: &[ChunkId],
         then: impl FnOnce(Result<()>) + Send + 'static,
     ) -> bool {
-        let Some(fetch) = self.held_fetch() else { return false };
+        let Some(fetch) = self.fetch() else { return false };
         // The read itself reports an error of the index.
-        let mut lacking = self.chunks().missing(needed).unwrap_or_default();
+        let mut lacking = self.parts.chunks.missing(needed).unwrap_or_default();
         lacking.retain(|id| fetch.arrived(id, 0).is_none());
         if lacking.is_empty() {
             return false;
@@ -213,8 +184,8 @@ impl Drive {
 
     /// Returns the holders of a file's content, or else of its newest version that devices hold. `None` also
     /// for a file that does not exist any more.
-    pub fn held_in(&self, file: NodeId) -> Result<Option<HeldContent>> {
-        Ok(existing(HeldContent::of_file(self.catalog(), file))?.flatten())
+    pub fn newest_in(&self, file: NodeId) -> Result<Option<HeldContent>> {
+        Ok(existing(HeldContent::of_file(&*self.parts.catalog, file))?.flatten())
     }
 
     /// Allows commits to refer to `head`, a content that was made from held ones, although only their holders
@@ -223,28 +194,31 @@ impl Drive {
     /// needed.
     pub fn hold_made(&self, head: &Head, holders: impl Fn() -> Result<Vec<Holder>>) -> Result<()> {
         // Like the search of a commit, this one does not end with its client.
-        if !self.has_held() || !stop::finish(|| self.lacks(head))? {
+        if !self.any() || !stop::finish(|| self.lacks(head))? {
             return Ok(());
         }
-        let attempt = || {
-            let (known, unchanged) = HeldContent::expected(self.catalog(), head)?;
+        retry_on_conflict(is_concurrent_change, || {
+            let (known, unchanged) = HeldContent::expected(&*self.parts.catalog, head)?;
             let mut holders = if known.is_none() { holders()? } else { Vec::new() };
             if holders.is_empty() {
                 return Ok(());
             }
             holders.truncate(HOLDERS_MAX);
             let keep = KeepHeld::Always;
-            let made = HeldContent { is_made: true, ..HeldContent::new(self.now(), keep, holders) };
-            self.apply(None, vec![unchanged], vec![made.store(head)], Durability::Process).map(drop)
-        };
-        retry_on_conflict(is_concurrent_change, attempt)
+            let made =
+                HeldContent { is_made: true, ..HeldContent::new(self.parts.clock.now(), keep, holders) };
+            let expect = vec![unchanged];
+            let ops = vec![made.store(head)];
+            let commit = Commit { at: made.at, op_id: None, expect, ops, durability: Durability::Process };
+            self.parts.catalog.commit(commit).map(drop)
+        })
     }
 
     /// Fetches and stores the missing chunks of files that were changed here, and of their copies. The
     /// devices that hold them do not know of the change, and may drop them. This runs in the background, and
     /// gives up after a week without such a device.
     fn fetch_rest(&self, files: &[NodeId]) {
-        let Some(fetch) = self.held_fetch().filter(|_| !files.is_empty()) else { return };
+        let Some(fetch) = self.fetch().filter(|_| !files.is_empty()) else { return };
         if let Err(error) = fetch.ask_unsurveyed(files, lowest(), REST_WAIT) {
             tracing::warn!(files = files.len(), %error, "the rest of changed files is not fetched");
         }
@@ -252,7 +226,7 @@ impl Drive {
 
     /// Returns the operation that records this request, so that the next start knows of it.
     fn rest_request(&self, file: NodeId) -> Option<Op> {
-        self.held_fetch().map(|fetch| fetch.request_record(file, lowest(), REST_WAIT))
+        self.fetch().map(|fetch| fetch.request_record(file, lowest(), REST_WAIT))
     }
 }
 

@@ -1,8 +1,9 @@
 //! Finds how much of held contents is here, for lists of files. A list may have many long files, so each is
 //! judged by a part of its chunks.
 
-use crate::{Drive, LocalState, fetch};
+use crate::{LocalState, fetch};
 use larder_core::{ChunkId, Head, ManifestCursor, Result, manifest};
+use larder_store::ChunkStore;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The number of extents by which a content is judged: about a GiB.
@@ -34,14 +35,14 @@ impl HeldStates {
     ///
     /// # Errors
     /// `Corrupt` for an invalid manifest; errors of the index.
-    pub fn get(&self, drive: &Drive, head: &Head) -> Result<LocalState> {
+    pub fn get(&self, chunks: &dyn ChunkStore, head: &Head) -> Result<LocalState> {
         let left = self.left.load(Ordering::Relaxed);
         let most = if left > 0 { JUDGED_EXTENTS } else { FEW_EXTENTS };
         let mut cursor = ManifestCursor::new(head)?;
         let mut ids: Vec<ChunkId> = Vec::new();
         let mut at = 0;
         for _ in 0..most {
-            let Some(entry) = cursor.locate(at, |page| fetch::page_here(drive.chunks(), page))? else {
+            let Some(entry) = cursor.locate(at, |page| fetch::page_here(chunks, page))? else {
                 break;
             };
             // A page that is not here stands for its chunks.
@@ -51,12 +52,12 @@ impl HeldStates {
         }
         if at < head.size_bytes {
             // Readers begin at the start, so without its end, a content is not complete.
-            let last = cursor.locate(head.size_bytes - 1, |page| fetch::page_here(drive.chunks(), page))?;
+            let last = cursor.locate(head.size_bytes - 1, |page| fetch::page_here(chunks, page))?;
             ids.extend(last.map(|entry| entry.located().extent.id));
         }
         self.left.store(left.saturating_sub(ids.len()), Ordering::Relaxed);
         ids.retain(|id| !id.is_hole());
-        Ok(match drive.chunks().missing(&ids)?.len() {
+        Ok(match chunks.missing(&ids)?.len() {
             0 => LocalState::Available,
             missing if missing == ids.len() => LocalState::OnlineOnly,
             _ => LocalState::Partial,

@@ -3,7 +3,7 @@
 //! Those of one sender must fit into the quota together. What others have not finished does not count: a slow
 //! sender would keep them from writing.
 
-use crate::Drive;
+use super::Quota;
 use larder_core::Result;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -11,19 +11,19 @@ use std::sync::Arc;
 
 /// The bytes by which the unfinished uploads of each sender would enlarge the files.
 #[derive(Default)]
-pub(in crate::drive) struct UnfinishedUploads(Mutex<HashMap<Box<str>, u64>>);
+pub(super) struct UnfinishedUploads(Mutex<HashMap<Box<str>, u64>>);
 
 /// The space in the quota that one unfinished upload takes. Dropping it frees the space.
 pub struct UploadSpace {
-    drive: Arc<Drive>,
+    quota: Arc<Quota>,
     sender: Box<str>,
     bytes: u64,
 }
 
-impl Drive {
+impl Quota {
     /// Begins to count an upload of `sender`: a user, or a link.
     pub fn upload_space(self: &Arc<Self>, sender: &str) -> UploadSpace {
-        UploadSpace { drive: self.clone(), sender: sender.into(), bytes: 0 }
+        UploadSpace { quota: self.clone(), sender: sender.into(), bytes: 0 }
     }
 }
 
@@ -34,23 +34,23 @@ impl UploadSpace {
     /// `QuotaExceeded` if the unfinished uploads of the sender do not fit together; errors of the store.
     pub fn grow_to(&mut self, bytes: u64) -> Result<()> {
         let growth_bytes = bytes.saturating_sub(self.bytes);
-        if growth_bytes == 0 || !self.drive.has_quota() {
+        if growth_bytes == 0 || !self.quota.may_limit() {
             return Ok(());
         }
         self.bytes = bytes;
         let together = {
-            let mut senders = self.drive.unfinished.0.lock();
+            let mut senders = self.quota.unfinished.0.lock();
             let together = senders.entry(self.sender.clone()).or_default();
             *together += growth_bytes;
             *together
         };
-        self.drive.check_room(together)
+        self.quota.check_room(together)
     }
 }
 
 impl Drop for UploadSpace {
     fn drop(&mut self) {
-        let mut senders = self.drive.unfinished.0.lock();
+        let mut senders = self.quota.unfinished.0.lock();
         if let Some(together) = senders.get_mut(&self.sender) {
             *together -= self.bytes;
             if *together == 0 {

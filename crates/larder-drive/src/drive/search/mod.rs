@@ -1,10 +1,13 @@
 //! Finds files and folders by a part of their name. `names` finds the names, also in deleted and hidden
 //! folders. This module leaves those out, and adds the paths. `recent` finds what changed last.
 
-pub(crate) mod recent;
+mod recent;
 
-use super::Drive;
+use crate::Tree;
+use crate::names::{NameMemory, SearchableNames};
 use larder_core::{DrivePath, Location, Name, Node, NodeId, Result, existing, stop};
+use recent::RecentFiles;
+use std::sync::Arc;
 
 /// The number of names that are checked together.
 const NAMES_AT_ONCE: usize = 1024;
@@ -31,7 +34,25 @@ pub struct FoundPage {
     pub next: Option<Location>,
 }
 
-impl Drive {
+/// Searches the files and folders of a project.
+pub struct Search {
+    tree: Tree,
+    names: Arc<SearchableNames>,
+    recent: Arc<RecentFiles>,
+}
+
+impl Search {
+    /// Creates the search in a tree that shows all files of the project.
+    pub(super) fn new(tree: Tree, memory: Arc<NameMemory>) -> Self {
+        let names = SearchableNames::new(tree.catalog().clone(), memory);
+        Self { names, recent: RecentFiles::new(tree.catalog().clone()), tree }
+    }
+
+    /// Returns the same search for a view of the drive, which finds only what `tree` shows.
+    pub(super) fn for_view(&self, tree: Tree) -> Self {
+        Self { tree, names: self.names.clone(), recent: self.recent.clone() }
+    }
+
     /// Returns up to `limit` files and folders whose names contain `text`, after the name `after`. Case and
     /// accents make no difference. A page may be short, or empty, also before the end.
     ///
@@ -40,7 +61,7 @@ impl Drive {
     /// # Errors
     /// `Unsupported` on a device, and for a project with more than some 4 million names; `Unavailable` while
     /// searches in other projects need the memory; errors of the catalog.
-    pub fn search_names(&self, text: &str, after: Option<&Location>, limit: usize) -> Result<FoundPage> {
+    pub fn by_name(&self, text: &str, after: Option<&Location>, limit: usize) -> Result<FoundPage> {
         let mut page = FoundPage { entries: Vec::new(), next: after.cloned() };
         let mut paths_bytes = 0;
         // The names of a folder follow each other, so its path is needed once.
@@ -56,10 +77,10 @@ impl Drive {
                 stop::check()?;
                 if folder != Some(place.0) {
                     folder = Some(place.0);
-                    above = existing(self.path_of(place.0))?;
+                    above = existing(self.tree.path_of(place.0))?;
                 }
                 if let Some(above) = &above
-                    && let Some(node) = existing(self.lookup(place.0, &place.1))?
+                    && let Some(node) = existing(self.tree.lookup(place.0, &place.1))?
                 {
                     let path = above.join(place.1.clone());
                     paths_bytes += size_bytes(&path);
@@ -73,6 +94,25 @@ impl Drive {
             }
         }
         Ok(page)
+    }
+
+    /// Returns up to `limit` files that changed last, the newest first.
+    pub fn recent(&self, limit: usize) -> Result<Vec<FoundEntry>> {
+        let ids = self.recent.ids()?;
+        let mut found = Vec::with_capacity(limit.min(ids.len()));
+        for id in ids {
+            if found.len() == limit {
+                break;
+            }
+            stop::check()?;
+            // Without a path, it is deleted, or hidden from this caller.
+            if let Some(node) = existing(self.tree.node(id))?
+                && let Some(path) = existing(self.tree.path_of(id))?
+            {
+                found.push(FoundEntry { path, node });
+            }
+        }
+        Ok(found)
     }
 }
 

@@ -1,8 +1,6 @@
 //! The files of a project that changed last. They are in memory from the first question on, and then follow
 //! the change feed, so commits do nothing for them.
 
-use super::FoundEntry;
-use crate::Drive;
 use larder_core::{ErrorKind, NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::{Cursor, PAGE};
 use larder_store::{Catalog, CatalogChange};
@@ -19,7 +17,7 @@ const READ_MAX: u64 = 200_000;
 const CHANGE_PAGES_MAX: usize = 256;
 
 /// The files of a project that changed last.
-pub(crate) struct RecentFiles {
+pub(super) struct RecentFiles {
     /// With all files of the project.
     catalog: Arc<dyn Catalog>,
     known: Mutex<KnownFiles>,
@@ -27,12 +25,12 @@ pub(crate) struct RecentFiles {
 
 impl RecentFiles {
     /// Creates the list for the project with this catalog. The first question reads it.
-    pub(crate) fn new(catalog: Arc<dyn Catalog>) -> Arc<Self> {
+    pub(super) fn new(catalog: Arc<dyn Catalog>) -> Arc<Self> {
         Arc::new(Self { catalog, known: Mutex::default() })
     }
 
     /// Returns the files, the newest first.
-    fn ids(&self) -> Result<Vec<NodeId>> {
+    pub(super) fn ids(&self) -> Result<Vec<NodeId>> {
         let mut known = self.known.lock();
         known.update(&*self.catalog)?;
         Ok(known.by_time.iter().rev().map(|(_, id)| *id).collect())
@@ -104,26 +102,5 @@ impl KnownFiles {
             self.times.remove(&oldest);
         }
         Ok(())
-    }
-}
-
-impl Drive {
-    /// Returns up to `limit` files that changed last, the newest first.
-    pub fn recent_files(&self, limit: usize) -> Result<Vec<FoundEntry>> {
-        let ids = self.recent.ids()?;
-        let mut found = Vec::with_capacity(limit.min(ids.len()));
-        for id in ids {
-            if found.len() == limit {
-                break;
-            }
-            stop::check()?;
-            // Without a path, it is deleted, or hidden from this caller.
-            if let Some(node) = existing(self.node(id))?
-                && let Some(path) = existing(self.path_of(id))?
-            {
-                found.push(FoundEntry { path, node });
-            }
-        }
-        Ok(found)
     }
 }

@@ -8,7 +8,7 @@
 mod index;
 mod orders;
 
-use super::Drive;
+use crate::Tree;
 use index::{FolderIndex, IndexPage, IndexQuery, IndexSize};
 use larder_core::{Error, Name, NodeId, Result, existing, stop};
 use larder_store::catalog::PAGE;
@@ -75,7 +75,24 @@ pub struct SortedPage {
     pub total: usize,
 }
 
-impl Drive {
+/// Lists the folders of a project in pages, in any order.
+pub struct Listing {
+    tree: Tree,
+    /// The catalog without the filter of rules; `None` on a device, whose catalog is a mirror.
+    own_catalog: Option<Arc<dyn Catalog>>,
+    sorted: Arc<SortedFolders>,
+}
+
+impl Listing {
+    pub(super) fn new(tree: Tree, own_catalog: Option<Arc<dyn Catalog>>, sorted: Arc<SortedFolders>) -> Self {
+        Self { tree, own_catalog, sorted }
+    }
+
+    /// Returns the same for a view of the drive, which lists only what `tree` shows.
+    pub(super) fn for_view(&self, tree: Tree) -> Self {
+        Self::new(tree, self.own_catalog.clone(), self.sorted.clone())
+    }
+
     /// Returns up to `limit` entries of a folder.
     ///
     /// An entry that does not change while a client reads page after page is in exactly one of them. One that
@@ -84,7 +101,7 @@ impl Drive {
     /// # Errors
     /// `NotFound`, `NotADirectory`; `Unavailable` while a large folder is read for the first time; `TooLarge`
     /// for more than some 10 million entries; `Unsupported` on a device.
-    pub fn list_sorted(
+    pub fn page(
         &self,
         folder: NodeId,
         order: SortOrder,
@@ -101,7 +118,7 @@ impl Drive {
         let mut items = Vec::with_capacity(names.len());
         for name in names {
             // It may have been removed a moment ago, or the rules of a device hide it.
-            items.extend(existing(self.lookup(folder, &name))?.map(|node| DirEntry { name, node }));
+            items.extend(existing(self.tree.lookup(folder, &name))?.map(|node| DirEntry { name, node }));
         }
         Ok(SortedPage { items, next, offset, total })
     }

@@ -38,7 +38,7 @@ impl Fixture {
 
     fn count(&self, folder: &str) -> usize {
         let id = self.drive.resolve(&path(folder)).expect("path exists").id;
-        self.drive.list(id, None, usize::MAX).expect("the folder is listed").len()
+        self.drive.tree().list(id, None, usize::MAX).expect("the folder is listed").len()
     }
 }
 
@@ -52,7 +52,7 @@ fn a_large_copy_appears_as_a_whole_and_lets_others_commit() {
     let record = move |event: &CommitEvent<'_>| {
         sizes.lock().push((event.changes.len(), seen.lookup(NodeId::ROOT, &name("to")).is_ok()));
     };
-    let watching = f.drive.subscribe(Box::new(record), None);
+    let watching = f.drive.subscribers().subscribe(Box::new(record), None);
     f.copy(from, "to").expect("the file is copied");
     drop(watching);
     let commits = std::mem::take(&mut *commits.lock());
@@ -70,17 +70,20 @@ fn an_unfinished_copy_leaves_nothing() {
     // The client goes away after the first commit.
     let stop = Stop::new();
     let gone = stop.clone();
-    let watching = f.drive.subscribe(Box::new(move |_| gone.set()), None);
+    let watching = f.drive.subscribers().subscribe(Box::new(move |_| gone.set()), None);
     assert_eq!(
         stop.during(|| f.copy(from, "half")).expect_err("the copy is cancelled").kind(),
         ErrorKind::Unavailable
     );
     drop(watching);
     assert_eq!(f.drive.resolve(&path("/half")).expect_err("not copied").kind(), ErrorKind::NotFound);
-    assert_eq!(f.drive.versions(&path("/half")).expect_err("never existed").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        f.drive.history().versions(&path("/half")).expect_err("never existed").kind(),
+        ErrorKind::NotFound
+    );
     assert_eq!(f.catalog.deleted(NodeId::ROOT, None).expect("the history is readable"), []);
     assert!(f.nodes() > nodes, "the copy had begun");
-    f.drive.purge_history().expect("the history is purged");
+    f.drive.retention().purge_history().expect("the history is purged");
     assert_eq!(f.nodes(), nodes, "it does not wait for the end of the history");
 }
 
@@ -105,7 +108,7 @@ fn a_disturbed_copy_is_not_made_again() {
     // What was made for one place is removed before another copy begins.
     assert_eq!(copy("one", never()), Err(ErrorKind::Conflict));
     copy("two", Vec::new()).expect("the file is copied");
-    f.drive.purge_history().expect("the history is purged");
+    f.drive.retention().purge_history().expect("the history is purged");
     assert_eq!(f.nodes() - before, 2 * made);
 }
 
@@ -134,6 +137,6 @@ fn a_copy_leaves_nothing_if_its_user_loses_access() {
         commits += 1;
     }
     assert!(commits > 2, "a large copy has several commits");
-    f.drive.purge_history().expect("the history is purged");
+    f.drive.retention().purge_history().expect("the history is purged");
     assert_eq!(f.nodes() - nodes, MANY as u64 + 2);
 }

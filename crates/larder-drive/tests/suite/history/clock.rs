@@ -20,9 +20,9 @@ fn a_wrong_clock_purges_no_history() {
     for file in ["/a", "/b", "/c"] {
         f.put(file, file);
     }
-    f.drive.note_time().expect("time was recorded");
+    f.drive.retention().note_time().expect("time was recorded");
     f.rm("/a");
-    let purge = || f.drive.purge_history().expect("the history is purged");
+    let purge = || f.drive.retention().purge_history().expect("the history is purged");
     f.clock.jump(400 * DAY * SECOND);
     let ahead = purge();
     assert_eq!((ahead.count, ahead.waits_until), (0, None));
@@ -42,7 +42,7 @@ fn a_wrong_clock_purges_no_history() {
     assert_eq!(f.deleted("/"), ["b"], "b has a deletion time in the future");
     f.clock.jump(500 * DAY * SECOND);
     assert!(purge().clock_ahead.is_some());
-    f.drive.accept_clock().expect("clock was accepted");
+    f.drive.retention().accept_clock().expect("clock was accepted");
     assert_eq!(purge().clock_ahead, None);
     assert!(f.deleted("/").is_empty());
 }
@@ -59,7 +59,7 @@ fn a_clock_that_runs_ahead_in_steps_purges_no_history() {
         let mut drive = open();
         for step in 1..=9 {
             f.clock.jump((history_days * DAY * SECOND / 2 - SECOND) * step);
-            let purged = drive.purge_history().expect("the history is purged");
+            let purged = drive.retention().purge_history().expect("the history is purged");
             assert_eq!(purged.count, 0, "{history_days} days of history, step {step}");
             assert!(purged.clock_ahead.is_some(), "step {step}");
             if step % 3 == 0 {
@@ -67,7 +67,7 @@ fn a_clock_that_runs_ahead_in_steps_purges_no_history() {
                 drive = open();
             }
         }
-        let purge = || drive.purge_history().expect("the history is purged");
+        let purge = || drive.retention().purge_history().expect("the history is purged");
         f.clock.jump(-f.clock.now().0 + 1000 * DAY * SECOND);
         f.pass(history_days * DAY / 2);
         assert_eq!(purge().count, 0);
@@ -84,12 +84,12 @@ fn without_a_record_the_newest_change_is_the_known_time() {
     f.rm("/a");
     let ahead = Clock::manual(Timestamp(f.drive.now().0 + 400 * DAY * SECOND));
     let drive = reopened(&f, ahead.clone(), DriveSettings::default());
-    drive.note_time().expect("time was recorded");
-    let purged = drive.purge_history().expect("the history is purged");
+    drive.retention().note_time().expect("time was recorded");
+    let purged = drive.retention().purge_history().expect("the history is purged");
     assert_eq!(purged.count, 0);
     assert!(purged.clock_ahead.is_some_and(|ahead| ahead.as_secs() > 399 * DAY as u64));
     assert!(
-        drive.purge_history_older(0).expect("the history is purged").count > 0,
+        drive.retention().purge_history_older(0).expect("the history is purged").count > 0,
         "purging everything needs no clock"
     );
 }
@@ -101,13 +101,13 @@ fn a_restart_does_not_accept_a_clock_that_jumped_before() {
     f.put("/a", "a");
     f.rm("/a");
     // As at each start of the program.
-    f.drive.note_time().expect("time was recorded");
+    f.drive.retention().note_time().expect("time was recorded");
     f.clock.jump(14 * DAY * SECOND);
     f.pass(17 * DAY);
     let purge = || {
         let drive = reopened(&f, f.clock.clone(), DriveSettings::default());
-        drive.note_time().expect("time was recorded");
-        drive.purge_history().expect("the history is purged")
+        drive.retention().note_time().expect("time was recorded");
+        drive.retention().purge_history().expect("the history is purged")
     };
     let purged = purge();
     assert_eq!((purged.count, purged.clock_ahead), (0, Some(Duration::from_secs(14 * DAY as u64))));
@@ -122,15 +122,15 @@ fn a_restart_accepts_the_clock_that_the_network_has_set() {
     // A machine whose clock has stopped overnight opens the drive right after the boot.
     let clock = Clock::manual(f.drive.now());
     let drive = reopened(&f, clock.clone(), DriveSettings::default());
-    drive.note_time().expect("time was recorded");
+    drive.retention().note_time().expect("time was recorded");
     clock.jump(8 * 3600 * SECOND);
     // As a server does every hour.
     clock.advance(3600 * SECOND);
-    drive.note_time().expect("time was recorded");
+    drive.retention().note_time().expect("time was recorded");
     clock.advance(DAY * SECOND);
     let drive = reopened(&f, clock.clone(), DriveSettings::default());
-    assert_eq!(drive.purge_history().expect("the history is purged").clock_ahead, None);
-    assert_eq!(drive.accepted_now(), clock.now());
+    assert_eq!(drive.retention().purge_history().expect("the history is purged").clock_ahead, None);
+    assert_eq!(drive.retention().accepted_now(), clock.now());
 }
 
 #[test]
@@ -138,13 +138,13 @@ fn after_a_year_without_power_a_user_confirms_the_clock() {
     let f = Fixture::new();
     f.put("/a", "a");
     f.rm("/a");
-    f.drive.note_time().expect("time was recorded");
+    f.drive.retention().note_time().expect("time was recorded");
     let drive = reopened(&f, Clock::manual(Timestamp(365 * DAY * SECOND)), DriveSettings::default());
-    let purge = || drive.purge_history().expect("the history is purged");
+    let purge = || drive.retention().purge_history().expect("the history is purged");
     let purged = purge();
     assert_eq!(purged.count, 0);
     assert!(purged.clock_ahead.is_some_and(|ahead| ahead.as_secs() > 364 * DAY as u64));
-    drive.accept_clock().expect("clock was accepted");
+    drive.retention().accept_clock().expect("clock was accepted");
     assert!(purge().count > 0);
 }
 
@@ -161,11 +161,14 @@ fn a_reopened_drive_accepts_the_clock_up_to_a_bound() {
     let f = Fixture::new();
     f.put("/a", "a");
     f.rm("/a");
-    f.drive.note_time().expect("time was recorded");
+    f.drive.retention().note_time().expect("time was recorded");
     let reopened_after = |days: i64| {
         // The machine was off: the wall clock went on, and the uptime restarted.
         let clock = Clock::manual(Timestamp(f.drive.now().0 + days * DAY * SECOND));
-        reopened(&f, clock, DriveSettings::default()).purge_history().expect("the history is purged")
+        reopened(&f, clock, DriveSettings::default())
+            .retention()
+            .purge_history()
+            .expect("the history is purged")
     };
     assert_eq!(reopened_after(40).count, 0, "too far ahead to be accepted");
     assert_eq!(reopened_after(14).count, 0);

@@ -38,7 +38,7 @@ fn a_large_folder_comes_back_as_a_whole_and_lets_others_commit() {
     let record = move |event: &CommitEvent<'_>| {
         seen.lock().push((event.changes.len(), catalog.lookup(NodeId::ROOT, &name).is_ok()));
     };
-    let watching = f.drive.subscribe(Box::new(record), None);
+    let watching = f.drive.subscribers().subscribe(Box::new(record), None);
     let restored = f.restore("/big", RestorePoint::Latest, None).expect("the path is restored");
     drop(watching);
     assert_eq!(f.tree(), before);
@@ -54,11 +54,11 @@ fn an_unfinished_restore_shows_nothing_and_can_be_repeated() {
     let f = Fixture::new();
     let before = remove_large_folder(&f);
     let actor = Actor { op_id: Some(OpId(1)), ..f.actor.clone() };
-    let restore = || f.drive.restore(&actor, &path("/big"), RestorePoint::Latest, None);
+    let restore = || f.drive.history().restore(&actor, &path("/big"), RestorePoint::Latest, None);
     // The restore ends after its first commit.
     let stop = Stop::new();
     let gone = stop.clone();
-    let watching = f.drive.subscribe(Box::new(move |_| gone.set()), None);
+    let watching = f.drive.subscribers().subscribe(Box::new(move |_| gone.set()), None);
     let cancelled = stop.during(restore);
     assert_eq!(cancelled.expect_err("the restore is cancelled").kind(), ErrorKind::Unavailable);
     drop(watching);
@@ -95,14 +95,15 @@ fn a_folder_is_not_lost_if_a_failed_restore_cannot_be_undone() {
         remove(big, &number.to_string());
     }
     remove(NodeId::ROOT, "big");
-    let restore = || drive.restore(&actor, &path("/big"), RestorePoint::Latest, None);
-    let deleted = || drive.deleted_in(&path("/"), None, 10).expect("the history is readable").entries.len();
+    let restore = || drive.history().restore(&actor, &path("/big"), RestorePoint::Latest, None);
+    let deleted =
+        || drive.history().deleted_in(&path("/"), None, 10).expect("the history is readable").entries.len();
     // The second commit fails, and the one that returns the folder to the history.
     faults.fail(StoreCall::Commit, 1, 2, ErrorKind::Unavailable);
     assert_eq!(restore().expect_err("the disk fails").kind(), ErrorKind::Unavailable);
     assert_eq!(deleted(), 0, "it is hidden");
-    drive.purge_history().expect("the history is purged");
+    drive.retention().purge_history().expect("the history is purged");
     assert_eq!(deleted(), 1);
     assert_eq!(restore().expect("the path is restored").members, MEMBERS as u64);
-    assert_eq!(drive.list(big, None, usize::MAX).expect("the folder is listed").len(), MEMBERS);
+    assert_eq!(drive.tree().list(big, None, usize::MAX).expect("the folder is listed").len(), MEMBERS);
 }

@@ -12,7 +12,7 @@ fn memory_holds_only_versions_near_the_wanted_one() {
     let f = Fixture::new();
     (1..=SAVES).for_each(|save| f.put("/log", &save.to_string()));
     let numbers = |wanted| {
-        let near = f.drive.versions_near(&path("/log"), wanted).expect("the history is readable");
+        let near = f.drive.history().versions_near(&path("/log"), wanted).expect("the history is readable");
         assert!(near.is_sorted_by(|one, next| one.number + 1 == next.number), "numbers without gaps");
         (near[0].number, near[near.len() - 1].number)
     };
@@ -33,6 +33,6 @@ fn a_list_of_versions_ends_once_its_client_has_left() {
     f.put("/log", "one");
     let stop = Stop::new();
     stop.set();
-    let cancelled = stop.during(|| f.drive.versions(&path("/log")));
+    let cancelled = stop.during(|| f.drive.history().versions(&path("/log")));
     assert_eq!(cancelled.expect_err("the call is cancelled").kind(), ErrorKind::Unavailable);
 }

@@ -12,10 +12,14 @@ impl Fixture {
         let mut found = BTreeMap::new();
         let mut folders = vec![DrivePath::default()];
         while let Some(at) = folders.pop() {
-            let folder = self.drive.folder_at(&at, time).expect("the folder was there");
+            let folder = self.drive.history().folder_at(&at, time).expect("the folder was there");
             let mut after = None;
             loop {
-                let page = self.drive.list_at(folder, time, after.as_ref(), 2).expect("the folder is listed");
+                let page = self
+                    .drive
+                    .history()
+                    .list_at(folder, time, after.as_ref(), 2)
+                    .expect("the folder is listed");
                 for entry in page.entries {
                     let at = at.join(entry.name);
                     let content = entry.node.is_file().then(|| {
@@ -57,7 +61,7 @@ fn moments_say_who_changed_how_much_below_a_folder() {
     f.rm("/a/y");
     let all = |at: &str, since: i64| {
         let folder = f.drive.resolve(&path(at)).expect("the folder exists").id;
-        let moments = f.drive.moments(folder, Timestamp(since), Timestamp(i64::MAX));
+        let moments = f.drive.history().moments(folder, Timestamp(since), Timestamp(i64::MAX));
         let moments = moments.expect("the history is readable").into_iter();
         moments.map(|moment| (moment.by.to_string(), moment.changes)).collect::<Vec<_>>()
     };
@@ -77,14 +81,17 @@ fn versions_and_deletions_have_their_authors() {
     f.as_user("cleo", "phone");
     f.pass(1);
     f.rm("/x");
-    let author = |at| f.drive.author_at(at).expect("the authors are readable").to_string();
-    let versions = f.drive.versions(&path("/x")).expect("there are versions");
+    let author = |at| f.drive.history().author_at(at).expect("the authors are readable").to_string();
+    let versions = f.drive.history().versions(&path("/x")).expect("there are versions");
     let by: Vec<String> = versions.iter().map(|version| author(version.since)).collect();
     assert_eq!(by, ["ann (laptop)", "ben (laptop)", "ann (laptop)"]);
     assert_eq!(author(versions[2].until.expect("the file was deleted")), "cleo (phone)");
     f.restore("/x", RestorePoint::Version(2), None).expect("the version comes back");
     let node = f.drive.resolve(&path("/x")).expect("the file exists");
-    assert_eq!(f.drive.last_author(&node).expect("the authors are readable").to_string(), "cleo (phone)");
+    assert_eq!(
+        f.drive.history().last_author(&node).expect("the authors are readable").to_string(),
+        "cleo (phone)"
+    );
 }
 
 #[test]

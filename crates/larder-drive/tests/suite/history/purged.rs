@@ -9,21 +9,21 @@ use larder_store::{Durability, Op};
 impl Fixture {
     /// Deletes the last of the names that were deleted from a folder for good.
     fn purge_deleted(&self, folder: &str) {
-        let page = self.drive.deleted_in(&path(folder), None, 10).expect("the folder is readable");
+        let page = self.drive.history().deleted_in(&path(folder), None, 10).expect("the folder is readable");
         let gone = &page.entries.last().expect("a name was deleted").gone;
-        self.drive.purge_deleted(&self.actor, gone).expect("it is deleted for good");
+        self.drive.history().purge_deleted(&self.actor, gone).expect("it is deleted for good");
     }
 
     /// Deletes the version of a path at this place of its list for good.
     fn purge_version(&self, text: &str, place: usize) {
-        let versions = self.drive.versions(&path(text)).expect("path has versions");
+        let versions = self.drive.history().versions(&path(text)).expect("path has versions");
         let until = versions[place].until.expect("it was replaced");
-        self.drive.purge_version(&self.actor, &path(text), until).expect("it is deleted for good");
+        self.drive.history().purge_version(&self.actor, &path(text), until).expect("it is deleted for good");
     }
 
     /// Returns the contents that a path has and had, the oldest first.
     fn contents(&self, text: &str) -> Vec<String> {
-        let versions = match self.drive.versions(&path(text)) {
+        let versions = match self.drive.history().versions(&path(text)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Vec::new(),
             versions => versions.expect("the history is readable"),
         };
@@ -71,7 +71,7 @@ fn former_paths_never_show_what_came_after_a_purge() {
     f.put("/new/a", "present");
     f.purge_version("/new/a", 0);
     assert_eq!((f.contents("/old/a"), f.contents("/new/a")), (vec!["first".into()], vec!["present".into()]));
-    f.drive.purge_history_older(0).expect("the history is purged");
+    f.drive.retention().purge_history_older(0).expect("the history is purged");
     assert_eq!((f.contents("/old/a"), f.contents("/new/a")), (Vec::new(), vec!["present".into()]));
 }
 
@@ -100,13 +100,14 @@ fn all_that_was_in_a_purged_folder_is_gone() {
         } else {
             f.unlink("/top", Unlink::Tree);
         }
-        let listed = f.drive.deleted_in(&path("/top"), None, 10).expect("the folder is readable").entries;
+        let listed =
+            f.drive.history().deleted_in(&path("/top"), None, 10).expect("the folder is readable").entries;
         assert_eq!((listed.len(), f.contents("/old/x")), (usize::from(is_one_by_one), vec!["secret".into()]));
         f.purge_deleted("/");
         assert_eq!(f.contents("/old/x"), Vec::<String>::new());
         // A client may still have the list from before.
         for entry in listed {
-            let restored = f.drive.undelete(&f.actor, &entry.gone, Some(&path("/back")));
+            let restored = f.drive.history().undelete(&f.actor, &entry.gone, Some(&path("/back")));
             assert_eq!(kind(restored), ErrorKind::NotFound);
         }
     }
@@ -124,8 +125,8 @@ fn a_purged_folder_takes_no_file_with_another_name() {
     f.unlink("/top", Unlink::Tree);
     f.purge_deleted("/");
     assert_eq!(f.contents("/kept"), ["bytes"]);
-    f.drive.purge_history_older(0).expect("the history is purged");
-    assert_eq!(f.drive.list(NodeId::ROOT, None, 10).expect("the folder is listed").len(), 1);
+    f.drive.retention().purge_history_older(0).expect("the history is purged");
+    assert_eq!(f.drive.tree().list(NodeId::ROOT, None, 10).expect("the folder is listed").len(), 1);
     assert_eq!(f.contents("/kept"), ["bytes"]);
 }
 
@@ -141,9 +142,10 @@ fn only_what_was_deleted_below_a_path_is_deleted_for_good() {
     for file in ["/a/one", "/a/deep/two", "/ab/other"] {
         f.rm(file);
     }
-    let purge = |at: &str| f.drive.purge_deleted_in(&f.actor, &path(at)).expect("the history is changed");
+    let purge =
+        |at: &str| f.drive.history().purge_deleted_in(&f.actor, &path(at)).expect("the history is changed");
     assert_eq!((purge("/a/stays"), purge("/a"), purge("/a")), (0, 2, 0));
-    let left = f.drive.all_deleted(None, 9).expect("the history is readable").entries;
+    let left = f.drive.history().all_deleted(None, 9).expect("the history is readable").entries;
     assert_eq!(left.iter().map(|entry| entry.gone.name.to_string()).collect::<Vec<_>>(), ["other"]);
     assert_eq!(purge("/ab/other"), 1);
     f.drive.resolve(&path("/a/stays")).expect("what exists stays");

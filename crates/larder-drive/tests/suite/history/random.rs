@@ -94,7 +94,7 @@ proptest! {
             }
         }
         for (at, contents) in held {
-            let versions = f.drive.versions(&path(&at)).expect("path has versions");
+            let versions = f.drive.history().versions(&path(&at)).expect("path has versions");
             for content in contents {
                 let is_there = versions.iter().any(|version| {
                     version.node.is_file()

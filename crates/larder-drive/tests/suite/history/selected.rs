@@ -14,7 +14,8 @@ impl Fixture {
         let mut paths = Vec::new();
         let mut before = None;
         loop {
-            let page = self.drive.newest_deleted(filter, before, 2).expect("the history is readable");
+            let page =
+                self.drive.history().newest_deleted(filter, before, 2).expect("the history is readable");
             let Some(last) = page.last() else { return paths };
             before = Some((last.entry.gone.at, last.entry.gone.node));
             paths.extend(page.iter().map(|found| found.path.to_string()));
@@ -23,7 +24,7 @@ impl Fixture {
 
     fn undo(&self, filter: &DeletionFilter) -> RestoredMany {
         self.pass(1);
-        self.drive.undelete_selected(&self.actor, filter).expect("the files come back")
+        self.drive.history().undelete_selected(&self.actor, filter).expect("the files come back")
     }
 }
 
@@ -67,9 +68,12 @@ fn all_that_someone_deleted_comes_back_and_can_go_again() {
     assert_eq!(f.tree(), expected);
 
     f.pass(1);
-    assert_eq!(f.drive.delete_restored(&f.actor).expect("the files are deleted again"), 2);
+    assert_eq!(f.drive.history().delete_restored(&f.actor).expect("the files are deleted again"), 2);
     assert_eq!(f.tree(), deleted);
-    assert_eq!(f.drive.delete_restored(&f.actor).expect_err("there is no other").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        f.drive.history().delete_restored(&f.actor).expect_err("there is no other").kind(),
+        ErrorKind::NotFound
+    );
 }
 
 #[test]
@@ -80,9 +84,13 @@ fn one_that_cannot_come_back_keeps_no_other() {
         f.rm(file);
     }
     f.put("/2", "new");
-    let found = f.drive.newest_deleted(&DeletionFilter::default(), None, 9).expect("the history is readable");
+    let found = f
+        .drive
+        .history()
+        .newest_deleted(&DeletionFilter::default(), None, 9)
+        .expect("the history is readable");
     let all = found.into_iter().map(|found| found.entry.gone).collect();
-    let restored = f.drive.undelete_many(&f.actor, all).expect("the others come back");
+    let restored = f.drive.history().undelete_many(&f.actor, all).expect("the others come back");
     let [(problem, error)] = &restored.problems[..] else { panic!("{restored:?}") };
     assert_eq!((problem.to_string().as_str(), error.kind()), ("/2", ErrorKind::Exists));
     let contents: Vec<Option<String>> = f.tree().into_values().collect();

@@ -48,7 +48,7 @@ fn a_file_moved_over_another_does_not_bring_its_history() {
     let before = f.drive.now();
     f.replace("/b", "/a");
     let after = f.drive.now();
-    let sizes = f.drive.versions(&path("/a")).expect("path has versions").len();
+    let sizes = f.drive.history().versions(&path("/a")).expect("path has versions").len();
     assert_eq!(sizes, 2, "its own content and the one moved over it");
     assert_eq!(f.as_of("/a", before).as_deref(), Some("a"));
     assert_eq!(f.as_of("/a", after).as_deref(), Some("b2"));
@@ -62,7 +62,7 @@ fn a_file_moved_over_another_does_not_bring_its_history() {
 fn a_former_path_of_an_empty_file_shows_no_later_content() {
     let f = Fixture::new();
     let sizes = |text: &str| -> Vec<u64> {
-        let versions = f.drive.versions(&path(text)).expect("path has versions");
+        let versions = f.drive.history().versions(&path(text)).expect("path has versions");
         versions.iter().map(|version| version.node.size_bytes()).collect()
     };
     f.put("/a", "");
@@ -98,7 +98,7 @@ fn a_file_saved_through_a_temporary_file_keeps_its_history() {
         f.pass(10);
         saved.push((f.drive.now(), format!("whole {number}")));
     }
-    assert_eq!(f.drive.versions(&path("/doc")).expect("path has versions").len(), 4);
+    assert_eq!(f.drive.history().versions(&path("/doc")).expect("path has versions").len(), 4);
     for (time, content) in saved {
         assert_eq!(f.as_of("/doc", time), Some(content));
     }
@@ -190,7 +190,7 @@ fn an_explicitly_set_creation_time_is_ignored() {
     f.put("/a", "two");
     let refused = f.restore("/a", RestorePoint::At(then), None);
     assert_eq!(refused.expect_err("did not exist then").kind(), ErrorKind::NotFound);
-    assert_eq!(f.drive.versions(&path("/a")).expect("path has versions").len(), 2);
+    assert_eq!(f.drive.history().versions(&path("/a")).expect("path has versions").len(), 2);
 }
 
 #[test]
@@ -218,8 +218,8 @@ fn a_file_outlives_the_folder_of_its_other_hard_link() {
     f.pass(20 * DAY);
     f.unlink("/b", Unlink::File);
     f.pass(20 * DAY);
-    f.drive.accept_clock().expect("clock was accepted");
-    assert!(f.drive.purge_history().expect("the history is purged").count > 0);
+    f.drive.retention().accept_clock().expect("clock was accepted");
+    assert!(f.drive.retention().purge_history().expect("the history is purged").count > 0);
     assert_eq!(f.deleted("/"), ["b"], "the folder was deleted 40 days ago, the file 20");
     f.restore("/b", RestorePoint::Latest, None).expect("the path is restored");
     assert_eq!(f.tree(), [("/b".to_owned(), Some("one".to_owned()))].into());

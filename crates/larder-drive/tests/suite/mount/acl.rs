@@ -101,6 +101,7 @@ fn a_restored_copy_keeps_its_acl() {
     let path = |text| DrivePath::parse(text).expect("the path is valid");
     let restored = world
         .drive
+        .history()
         .restore(&world.dav, &path("/file"), RestorePoint::Latest, Some(&path("/copy")))
         .expect("the file is restored");
     assert_ne!(restored.node.id, file);

@@ -62,7 +62,7 @@ fn attributes_of_a_new_file_are_stored_with_its_content() {
     let count = move |_: &CommitEvent<'_>| {
         counted.fetch_add(1, Ordering::Relaxed);
     };
-    let _counting = world.drive.subscribe(Box::new(count), None);
+    let _counting = world.drive.subscribers().subscribe(Box::new(count), None);
     let set = |attrs| world.mount.set_attrs(&world.actor, id, attrs).expect("the attributes are set");
     set(Attrs { mode: Some(0o600), uid: Some(7), ..Attrs::default() });
     let shown = set(Attrs { mode: Some(0o640), mtime: Some(Timestamp(5)), ..Attrs::default() });

@@ -187,7 +187,7 @@ impl Device {
 
     /// Purges the history up to now, as a full disk does. Files that are opened later do not protect it.
     pub fn purge(&self) {
-        self.drive.purge_history_older(0).expect("the history is purged");
+        self.drive.retention().purge_history_older(0).expect("the history is purged");
     }
 
     /// Advances the clock by a second.

@@ -26,7 +26,7 @@ fn a_new_writer_starts_from_the_latest_commit() {
             let _ = gate.1.recv();
         }
     };
-    let subscription = world.drive.subscribe(Box::new(wait), None);
+    let subscription = world.drive.subscribers().subscribe(Box::new(wait), None);
     world.crash();
     let reader = world.open(id, RDONLY);
     assert_eq!(world.read_all(reader), b"old");

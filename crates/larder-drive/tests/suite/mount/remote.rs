@@ -109,7 +109,7 @@ impl Device {
     /// Returns how many bytes of the file are on the device.
     fn here(&self) -> u64 {
         let node = self.drive.catalog().node(self.file).expect("the file exists");
-        self.drive.residency(&node).expect("the index is readable").bytes
+        self.drive.contents().residency(&node).expect("the index is readable").bytes
     }
 
     /// Reads one chunk.
@@ -123,7 +123,10 @@ fn each_missing_chunk_is_looked_up_and_requested_once() {
     let device = Device::new(8, LONG);
     let read = device.mount.read(device.handle, 0, 8 * CHUNK_BYTES).expect("the file is read").concat();
     assert!(read == (0..8).flat_map(|seed| noise(seed, CHUNK_BYTES)).collect::<Vec<u8>>());
-    assert_eq!((device.chunks.gets.load(Ordering::Relaxed), device.drive.cache_counts().misses), (8, 8));
+    assert_eq!(
+        (device.chunks.gets.load(Ordering::Relaxed), device.drive.contents().cache_counts().misses),
+        (8, 8)
+    );
     let calls = device.server.chunks.calls();
     assert_eq!((calls.len(), &calls[0]), (1, &device.ids));
 }

@@ -87,7 +87,7 @@ fn an_unsaved_file_does_not_keep_what_is_deleted_later() {
     world.clock.advance(SECOND);
     world.drive.unsaved().retry();
     assert!(world.drive.unsaved().has(id), "still full");
-    world.drive.purge_history_older(0).expect("the history is purged");
+    world.drive.retention().purge_history_older(0).expect("the history is purged");
     let purged = world.drive.catalog().node(other).expect_err("its space is needed");
     assert_eq!(purged.kind(), ErrorKind::NotFound);
     fill(&world, false);

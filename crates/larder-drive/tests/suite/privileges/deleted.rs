@@ -16,6 +16,7 @@ fn restored_files_have_no_privileges() {
                 .remove(&Who::Mount.actor(), NodeId::ROOT, &name("program"), Unlink::File)
                 .expect("the name is removed");
             drive
+                .history()
                 .restore(&who.actor(), &path("program"), RestorePoint::Latest, None)
                 .expect("the path is restored");
             id
@@ -30,6 +31,7 @@ fn restored_files_have_no_privileges() {
             let op = Op::SetContent { node: id, head, mtime, interim: None, base: None };
             commit(drive, Who::Mount, vec![op]).expect("the change is committed");
             drive
+                .history()
                 .restore(&who.actor(), &path("program"), RestorePoint::Version(1), None)
                 .expect("the path is restored");
             id

@@ -42,7 +42,7 @@ fn report(server: &Server, id: NodeId, devices: &[&str]) {
     let held = HeldContent { is_committed: true, ..HeldContent::new(Timestamp(1), keep, holders) };
     let report = vec![held.store(node.head().expect("the node is a file"))];
     home.commit(&server.actor, Vec::new(), report, Durability::Process).expect("the report is stored");
-    home.fetch_held_from(Arc::new(Away), &server.projects.held_cache()).expect("threads start");
+    home.held().fetch_from(Arc::new(Away), &server.projects.held_cache()).expect("threads start");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_large_copy_from_another_project_needs_no_device() {
     copied.expect("the folder is copied");
     server.remove(photos, "trip");
     server.clock.advance(SECOND);
-    photos.purge_history_older(0).expect("the history is purged");
+    photos.retention().purge_history_older(0).expect("the history is purged");
     server.collect();
     assert_eq!(read(home, "/copy/film"), b"film");
 }
@@ -153,7 +153,7 @@ fn an_edit_and_the_request_for_the_rest_are_one_commit() {
         let request = catalog.record(RawTable::Fetches, &film.0.to_be_bytes()).expect("the index answers");
         seen.fetch_or(!event.changes.is_empty() && request.is_some(), Ordering::Relaxed);
     };
-    let _subscription = home.subscribe(Box::new(look), None);
+    let _subscription = home.subscribers().subscribe(Box::new(look), None);
     let edit = Op::SetContent { node: film, head, mtime: Timestamp(1), interim: None, base: None };
     home.commit(&server.actor, Vec::new(), vec![edit], Durability::Process).expect("the edit is committed");
     assert!(is_requested.load(Ordering::Relaxed));

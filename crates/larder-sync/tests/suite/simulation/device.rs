@@ -138,7 +138,7 @@ impl Device {
 
     /// Purges its history, as it does when its disk or cache has no room.
     pub fn purge(&self) -> Result<()> {
-        self.drive.purge_history_older(0).map(drop)
+        self.drive.retention().purge_history_older(0).map(drop)
     }
 
     /// Ends the faults of its stores.

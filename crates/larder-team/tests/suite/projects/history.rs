@@ -41,9 +41,9 @@ fn an_open_project_follows_a_new_length_of_its_history() {
     let id = add_project(&team, &ann, "work").id;
     let drive =
         team.access().enter(&ann, &id, ProjectAction::Write).expect("she may enter the project").drive;
-    assert_eq!(drive.history_ns(), team.home().history_ns());
+    assert_eq!(drive.retention().history_ns(), team.home().retention().history_ns());
     change_history(&team, &ann, &id, Some(90));
-    assert_eq!(drive.history_ns(), 90 * DAY);
+    assert_eq!(drive.retention().history_ns(), 90 * DAY);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_shorter_history_can_be_undone_for_7_days() {
     store.clock.advance(6 * DAY);
     assert_eq!((set(Some(1)), purged()), (Some(Timestamp(store.clock.now().0 + 7 * DAY)), 0));
     store.clock.advance(7 * DAY);
-    assert_eq!((purged(), drive.history_ns()), (1, DAY));
+    assert_eq!((purged(), drive.retention().history_ns()), (1, DAY));
     let listed = team.projects().listed(&ann, &id).expect("she sees the project").project.record;
     assert_eq!((listed.history_days, listed.former_history), (Some(1), None));
 }
