@@ -30,7 +30,7 @@ pub mod time;
 pub use byte_size::ByteSize;
 pub use chunker::Chunker;
 pub use encoding::{hex, name_text, percent};
-pub use entry::{AHEAD_MAX_NS, NodeTimes, OutboxEntry, STEPS_MAX};
+pub use entry::{AHEAD_MAX_NS, NodeTimes, OutboxEntry, QueuedEntry, STEPS_MAX};
 pub use error::{Error, ErrorKind, Result, existing};
 pub use head_builder::{FILE_MAX_BYTES, HeadBuilder};
 pub use histogram::{DurationCounts, DurationHistogram};

@@ -4,6 +4,7 @@ mod folder_sync;
 mod hostile;
 mod pauses;
 mod planner;
+mod push;
 mod rules;
 mod schedule;
 mod throttle;

@@ -1,20 +1,9 @@
 //! Entries of the outbox, its state, and the records about sending it. This is data only:
 //! `kv_catalog/queue.rs` adds entries, and `larder-sync` sends them.
 
-use super::OutboxStep;
-use larder_core::{Error, Head, NodeId, OpId, Result, Timestamp};
+pub use larder_core::QueuedEntry;
+use larder_core::{Error, Head, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-
-/// An entry of the outbox.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QueuedEntry {
-    /// Position in the queue; later entries have greater numbers.
-    pub number: u64,
-    /// Idempotency key, by which the server recognises an entry that it has already applied.
-    pub op_id: OpId,
-    /// The change, which the server applies as a whole.
-    pub steps: Vec<OutboxStep>,
-}
 
 /// The state of the outbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

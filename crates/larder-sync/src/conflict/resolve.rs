@@ -9,11 +9,11 @@
 //! entry is refused forever.
 
 use super::server_state::ServerState;
-use crate::DeferredEntries;
 use crate::mirror::Mirror;
 use larder_core::{Error, Head, Node, NodeContent, NodeId, NodeWithXattrs, Result, Timestamp};
 use larder_drive::conflict::{Conflict, ConflictSubject};
 use larder_policy::conflict::{ConflictPolicy, Side};
+use larder_policy::push::DeferredEntries;
 use larder_protocol::{PUSHED_MAX, RemoteChange};
 use larder_store::catalog::{CREATE_XATTRS_BYTES, Location, Op, OutboxStep, QueuedEntry, Redirect};
 use std::collections::HashSet;

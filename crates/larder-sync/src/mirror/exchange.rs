@@ -217,8 +217,8 @@ impl Mirror {
     }
 
     /// Pushes entries from [`Mirror::claim`] to the server and removes those that it applied. None of them
-    /// may depend on an earlier entry that is left out ([`crate::DeferredEntries`]). `commit`
-    /// commits the server's response, as for [`Mirror::follow`].
+    /// may depend on an earlier entry that is left out ([`larder_policy::push::DeferredEntries`]).
+    /// `commit` commits the server's response, as for [`Mirror::follow`].
     ///
     /// # Errors
     /// Errors from the server, after which it is unknown how many entries were applied; pushing them again is

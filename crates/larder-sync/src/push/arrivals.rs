@@ -1,5 +1,5 @@
-//! Remembers when the entries of the outbox arrived, because the outbox itself stores no times. The times are
-//! only shown, as the age in `PushStatus`. They decide nothing.
+//! Open and claimed entries, for people: remembers when they arrived, because the outbox stores no times. The
+//! times are only shown, as the age in `PushStatus`. They decide nothing.
 
 use std::collections::VecDeque;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! Chooses the next entries of the outbox to send. No entry overtakes an earlier one that concerns the same
-//! name or node.
+//! Before the claim: chooses the entries of the cut that go into the next request. No entry overtakes an
+//! earlier one that concerns the same name or node.
 //!
 //! The server applies a request in one commit. If everything that waits fits into one, others see it at one
 //! moment. Otherwise the first entries go ahead as long as they only add files: the outbox has the order of
@@ -8,17 +8,19 @@
 //!
 //! See `docs/decisions/0420-changes-are-sent-as-they-were-at-one-moment.md`.
 
-use super::activity::{Cut, is_addition};
-use super::deferrals::Deferrals;
-use crate::DeferredEntries;
-use larder_core::{Result, existing};
+use larder_core::{NodeId, Result, existing};
+use larder_policy::push::{Cut, DeferredEntries, PushEvent};
+use larder_policy::{PushSchedule, Tick};
 use larder_protocol::PUSHED_MAX;
 use larder_store::catalog::{Outbox, OutboxStep, QueuedEntry};
+use std::collections::BTreeSet;
 
 /// Maximum content of new files that go ahead, unless a single one has more.
 const BATCH_BYTES: u64 = 64 << 20;
 /// The maximum number of entries among which the next ones are searched.
 const AHEAD_MAX: usize = 64 * PUSHED_MAX;
+/// Maximum number of pages of the outbox that are searched for new names.
+const PAGES_MAX: usize = 16;
 
 /// Entries that are sent in one request.
 #[derive(Debug, Default)]
@@ -38,36 +40,44 @@ impl Batch {
     /// which they may refer no longer stay behind.
     pub(super) fn next(
         outbox: &dyn Outbox,
-        deferrals: &mut Deferrals,
-        cut: &mut Cut,
+        schedule: &mut PushSchedule,
+        now: Tick,
         len_max: usize,
     ) -> Result<Self> {
         loop {
-            let batch = Self::search(outbox, deferrals, cut, len_max)?;
-            // Each further turn has fewer folders that stay behind.
-            if batch.entries.is_empty() || !cut.take_names(outbox)? {
+            let mut batch = Self::search(outbox, schedule, now)?;
+            batch.limit(len_max);
+            if batch.entries.is_empty() {
                 return Ok(batch);
             }
+            let folders = with_changed_names(schedule.cut(), outbox)?;
+            if folders.is_empty() {
+                return Ok(batch);
+            }
+            // Each further turn has fewer folders that stay behind.
+            schedule.handle(now, PushEvent::Referenced(&folders));
         }
     }
 
-    fn search(outbox: &dyn Outbox, deferrals: &mut Deferrals, cut: &Cut, len_max: usize) -> Result<Self> {
+    fn search(outbox: &dyn Outbox, schedule: &mut PushSchedule, now: Tick) -> Result<Self> {
         let mut batch = Self::default();
         let mut waiting = DeferredEntries::default();
         let mut number = 0;
         let mut seen = 0;
-        let end = cut.end.unwrap_or(u64::MAX);
-        while seen < AHEAD_MAX && !batch.has_enough() && !deferrals.is_full() {
+        let end = schedule.cut().end.unwrap_or(u64::MAX);
+        while seen < AHEAD_MAX && !batch.has_enough() && !schedule.is_full() {
             let mut page = outbox.queued(number, PUSHED_MAX)?;
-            batch.is_last = page.len() < PUSHED_MAX || page.last().is_some_and(|last| last.number >= end);
-            deferrals.retain(number, page.len() < PUSHED_MAX, &page);
+            let is_end = page.len() < PUSHED_MAX;
+            batch.is_last = is_end || page.last().is_some_and(|last| last.number >= end);
+            schedule.handle(now, PushEvent::Listed { from: number, page: &page, is_end });
             seen += page.len();
             number = page.last().map_or(number, |last| last.number + 1);
             page.retain(|entry| entry.number < end);
+            let behind = &schedule.cut().behind;
             for entry in page {
-                if cut.leaves(&entry, outbox)?
-                    || deferrals.holds(&entry)
-                    || (deferrals.lacks_room_for(&entry) && !is_removed(&entry, outbox))
+                if (!behind.is_empty() && folders_of(&entry, outbox)?.iter().any(|id| behind.contains(id)))
+                    || schedule.is_deferred(&entry)
+                    || (schedule.lacks_room_for(&entry) && !is_removed(&entry, outbox))
                     || waiting.blocks(&entry)
                 {
                     waiting.add(&entry);
@@ -81,7 +91,6 @@ impl Batch {
             }
         }
         batch.held.clone_from(&batch.passed);
-        batch.limit(len_max);
         Ok(batch)
     }
 
@@ -98,9 +107,8 @@ impl Batch {
     fn limit(&mut self, len_max: usize) {
         let mut bytes = 0;
         let fits = |entry: &&QueuedEntry| {
-            let heads = entry.steps.iter().filter_map(OutboxStep::head);
             let is_first = bytes == 0;
-            bytes += heads.map(|head| head.allocated_bytes).sum::<u64>();
+            bytes += entry.heads().map(|head| head.allocated_bytes).sum::<u64>();
             is_first || bytes <= BATCH_BYTES
         };
         let new = self.entries.iter().take_while(|entry| is_addition(entry)).count();
@@ -157,4 +165,55 @@ fn is_removed(entry: &QueuedEntry, outbox: &dyn Outbox) -> bool {
     let [step] = &entry.steps[..] else { return false };
     let node = step.subject().map(|id| existing(outbox.node(id)));
     node.is_some_and(|node| node.is_ok_and(|node| node.is_none_or(|node| node.nlink == 0)))
+}
+
+/// Returns the folders behind a cut that have new or removed names; all of them if the outbox is too long to
+/// find out. Their place in the outbox says nothing: a later write moves the entry of a new file to the end.
+fn with_changed_names(cut: &Cut, outbox: &dyn Outbox) -> Result<BTreeSet<NodeId>> {
+    let end = cut.end.unwrap_or(u64::MAX);
+    let mut found = BTreeSet::new();
+    let mut number = 0;
+    for _ in 0..PAGES_MAX {
+        if found.len() == cut.behind.len() || number >= end {
+            break;
+        }
+        let page = outbox.queued(number, PUSHED_MAX)?;
+        number = page.last().map_or(end, |last| last.number + 1);
+        for entry in &page {
+            if entry.number < end && entry.steps.iter().any(|step| !step.touches().names.is_empty()) {
+                found.extend(folders_of(entry, outbox)?.into_iter().filter(|id| cut.behind.contains(id)));
+            }
+        }
+    }
+    Ok(if number < end { cut.behind.clone() } else { found })
+}
+
+/// Returns true if an entry replaces and removes nothing.
+fn is_addition(entry: &QueuedEntry) -> bool {
+    entry.steps.iter().all(|step| {
+        matches!(
+            step,
+            OutboxStep::Create { .. }
+                | OutboxStep::Link { .. }
+                | OutboxStep::Attrs { .. }
+                | OutboxStep::Xattr { .. }
+        )
+    })
+}
+
+/// Returns the folders in which an entry changes files.
+pub(super) fn folders_of(entry: &QueuedEntry, outbox: &dyn Outbox) -> Result<Vec<NodeId>> {
+    let mut folders = Vec::new();
+    for step in &entry.steps {
+        folders.extend(step.touches().names.into_iter().map(|at| at.0));
+        if let OutboxStep::Content { node, .. }
+        | OutboxStep::Attrs { node, .. }
+        | OutboxStep::Xattr { node, .. } = step
+        {
+            // The times of a folder change with its names.
+            let node = existing(outbox.node(*node))?;
+            folders.extend(node.map(|node| if node.is_folder() { node.id } else { node.parent }));
+        }
+    }
+    Ok(folders)
 }

@@ -1,11 +1,11 @@
-//! Sends the chunks of entries that the server lacks. `claim` calls this before the entries are sent, because
-//! the server refuses an entry whose chunks it lacks.
+//! Around the claim: sends the chunks that the server lacks, before the entries that refer to them. The
+//! server refuses an entry whose chunks it lacks.
 
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, Head, KeepHeld, LazyManifest, ManifestEntry, Result, existing};
 use larder_drive::{Drive, Fetch};
 use larder_protocol::{ASKED_MAX, HELD_MAX, HeldFile, Origin, SENT_MAX_BYTES, SendingPause};
-use larder_store::catalog::{HeldContent, OutboxStep, QueuedEntry};
+use larder_store::catalog::{HeldContent, QueuedEntry};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,12 +78,11 @@ impl ChunkUpload {
     /// the server.
     pub(super) fn send_lacking(&self, entries: &[QueuedEntry]) -> Result<()> {
         // Each entry is committed by itself, so the largest one decides.
-        let growth_bytes = entries.iter().filter_map(growth_bytes).max().unwrap_or(0);
+        let growth_bytes = entries.iter().filter_map(QueuedEntry::growth_bytes).max().unwrap_or(0);
         let mut asked: Vec<ChunkId> = Vec::new();
         let mut held: BTreeMap<KeepHeld, Vec<HeldFile>> = BTreeMap::new();
         let mut absent = None;
-        for step in entries.iter().flat_map(|entry| &entry.steps) {
-            let Some(head) = step.head() else { continue };
+        for head in entries.iter().flat_map(QueuedEntry::heads) {
             let content = self.held(head)?;
             self.add_chunks(head, content.is_some(), &mut asked)?;
             if let Some(HeldContent { keep, holders, hash, .. }) = content {
@@ -113,7 +112,7 @@ impl ChunkUpload {
     /// # Errors
     /// As for [`ChunkUpload::send_lacking`].
     pub(super) fn send_refused(&self, entry: &QueuedEntry, ids: &[ChunkId]) -> Result<()> {
-        for head in entry.steps.iter().filter_map(OutboxStep::head) {
+        for head in entry.heads() {
             if self.held(head)?.is_some() {
                 return self.send_lacking(std::slice::from_ref(entry));
             }
@@ -201,46 +200,5 @@ impl ChunkUpload {
         bodies.clear();
         *bytes = 0;
         Ok(())
-    }
-}
-
-/// Returns by how many bytes the files grow with an entry; `None` if it does not say what it replaces.
-pub(super) fn growth_bytes(entry: &QueuedEntry) -> Option<u64> {
-    let mut new_bytes = 0_u64;
-    let mut old_bytes = 0_u64;
-    for step in &entry.steps {
-        let (new, old) = match step {
-            OutboxStep::Create { node, .. } => (node.node.head(), None),
-            OutboxStep::Content { was: Some(was), head, .. } => (Some(head), Some(was)),
-            // Most often, this restores the server's content after a conflict: the files do not grow.
-            OutboxStep::Content { was: None, .. } => return None,
-            OutboxStep::Unlink { was: Some(was), .. }
-            | OutboxStep::Rename { over: Some((_, Some(was))), .. } => (None, Some(was)),
-            _ => (None, None),
-        };
-        new_bytes = new_bytes.saturating_add(new.map_or(0, |head| head.allocated_bytes));
-        old_bytes = old_bytes.saturating_add(old.map_or(0, |head| head.allocated_bytes));
-    }
-    Some(new_bytes.saturating_sub(old_bytes))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use larder_core::{NodeId, OpId, Timestamp};
-
-    #[test]
-    fn only_certain_growth_needs_room() {
-        let head = |allocated_bytes| Head { allocated_bytes, ..Head::default() };
-        let write = |was: Option<u64>, bytes| OutboxStep::Content {
-            node: NodeId::ROOT,
-            was: was.map(head),
-            head: head(bytes),
-            mtime: Timestamp(1),
-        };
-        let growth = |steps| growth_bytes(&QueuedEntry { number: 0, op_id: OpId(0), steps });
-        assert_eq!(growth(vec![write(Some(3), 10)]), Some(7));
-        assert_eq!(growth(vec![write(Some(10), 3)]), Some(0));
-        assert_eq!(growth(vec![write(Some(3), 10), write(None, 3)]), None, "the server's content wins");
     }
 }

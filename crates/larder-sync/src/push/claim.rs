@@ -1,11 +1,10 @@
-//! Claims the entries of a batch and sends the chunks that they need. `mirror::claim` stores the claims, and
-//! `uploader` then sends the claimed entries.
+//! Open → claimed: sends the chunks of a batch, and claims its entries. The mirror stores the claims, and
+//! `uploader` then sends the entries.
 
-use super::activity::Cut;
 use super::batch::Batch;
-use super::deferrals::Deferrals;
 use super::uploader::Uploader;
 use larder_core::Result;
+use larder_policy::push::PushEvent;
 use larder_store::catalog::QueuedEntry;
 
 impl Uploader {
@@ -15,13 +14,7 @@ impl Uploader {
     /// has no room for them. If there is anything else, or all of them were written again meanwhile, the
     /// whole outbox is claimed first, at one moment, and the batch chosen again. If sending fails, its
     /// entries are open again.
-    pub(super) fn claim(
-        &self,
-        batch: &mut Batch,
-        cut: &mut Cut,
-        deferrals: &mut Deferrals,
-        len_max: usize,
-    ) -> Result<Vec<QueuedEntry>> {
+    pub(super) fn claim(&mut self, batch: &mut Batch) -> Result<Vec<QueuedEntry>> {
         let open = self.mirror.open_entries()?;
         if !batch.has_replacements() {
             self.chunk_upload.send_lacking(&batch.entries)?;
@@ -30,10 +23,10 @@ impl Uploader {
                 return Ok(claimed);
             }
         }
-        while cut.end.is_none() {
+        while self.schedule.cut().end.is_none() {
             self.mirror.claim_all(&batch.held)?;
-            cut.end = Some(self.mirror.queue_len()?.sent);
-            *batch = Batch::next(&*self.mirror, deferrals, cut, len_max)?;
+            self.report(PushEvent::Claimed(self.mirror.queue_len()?.sent));
+            *batch = self.next_batch()?;
         }
         let claimed = self.mirror.claim(&batch.entries, &batch.passed)?;
         let sent = self.chunk_upload.send_lacking(&claimed);
@@ -42,7 +35,7 @@ impl Uploader {
             let fresh: Vec<QueuedEntry> =
                 claimed.iter().filter(|entry| open.contain(entry.number)).cloned().collect();
             self.mirror.reopen(&fresh)?;
-            cut.end = None;
+            self.report(PushEvent::Reopened);
         }
         sent.map(|()| claimed)
     }

@@ -1,40 +1,37 @@
-//! Uploads the outbox to the server: first the chunks that the server lacks, then the entries, in order.
+//! The push: takes entries from *open* to *acknowledged*. First go the chunks that the server lacks, then the
+//! entries, in order. An entry that the server refuses is *deferred* or *rewritten*, and never dropped.
 //!
-//! An entry that the server refuses is resolved in such a way that nothing a user wrote is lost.
+//! [`larder_policy::PushSchedule`] decides when entries are sent. This file has the thread that waits for it.
 //!
-//! - `retry_state` decides what follows each step; `uploader` sends entries and handles refusals.
+//! - `uploader` sends one request in each step, and acts on the answer.
 //! - `batch` chooses the entries of a request; `claim` and `chunk_upload` send their chunks. `replaced` saves
 //!   the upload of contents that are out of date, and `salvage` sends what is left of damaged ones.
-//! - `activity` decides when entries are sent, `deferrals` when those are retried that the server refused for
-//!   now. `arrivals` knows their age.
+//! - `arrivals` and `unsent` describe what waits, for people.
 //!
 //! See `docs/design/sync.md` and `docs/decisions/0111-devices-send-operations.md`.
 
-mod activity;
 mod arrivals;
 mod batch;
 mod chunk_upload;
 mod claim;
-mod deferrals;
 mod replaced;
-mod retry_state;
 mod salvage;
 mod unsent;
 mod uploader;
 
-use crate::{ConflictPolicy, SyncParts};
+use crate::{ConflictPolicy, Mirror, SyncParts};
 use arrivals::Arrivals;
+use chunk_upload::ChunkUpload;
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::{Stoppable, Worker};
+use larder_policy::push::{GATHER, PushEvent};
 use larder_store::catalog::{Outbox, QueueState};
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use retry_state::RetryState;
-pub use retry_state::{ManualPusher, StepOutcome};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 pub use unsent::UnsentFiles;
-use uploader::Uploader;
+use uploader::Resolutions;
+pub use uploader::{StepOutcome, Uploader};
 
 /// Maximum number of retries of [`Pusher::wait`] to store files that could not be stored on this device.
 const UNSAVED_TRIES: u32 = 3;
@@ -42,8 +39,6 @@ const UNSAVED_TRIES: u32 = 3;
 const UNSAVED_PAUSE: Duration = Duration::from_secs(1);
 /// Interval of the same retries in the background.
 const UNSAVED_EVERY: Duration = Duration::from_secs(5);
-/// Changes that follow within this time are sent together with the first.
-const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// Returns a label for conflict copies, for a given time: "conflict from laptop, 2026-11-21".
 pub type Label = Box<dyn Fn(Timestamp) -> String + Send + Sync>;
@@ -84,7 +79,9 @@ pub struct ConflictSettings {
 }
 
 struct PushTask {
-    uploader: Uploader,
+    mirror: Arc<Mirror>,
+    chunk_upload: Arc<ChunkUpload>,
+    resolutions: Arc<Mutex<Resolutions>>,
     state: Mutex<PushState>,
     wakeup: Condvar,
 }
@@ -101,17 +98,22 @@ struct PushState {
     /// The next step delays nothing.
     rushed: bool,
     arrivals: Arrivals,
-    status: PushStatus,
+    trouble: Option<String>,
 }
 
 impl Pusher {
     /// Starts uploading the outbox to the server.
     pub fn start(parts: SyncParts, conflicts: ConflictSettings) -> Result<Self> {
-        let state = Mutex::new(PushState { has_new: true, ..PushState::default() });
-        let uploader = Uploader::new(parts, conflicts);
-        let shared = Arc::new(PushTask { uploader, state, wakeup: Condvar::new() });
+        let uploader = Uploader::new(parts, conflicts, Instant::now());
+        let shared = Arc::new(PushTask {
+            mirror: uploader.mirror.clone(),
+            chunk_upload: uploader.chunk_upload.clone(),
+            resolutions: uploader.resolutions.clone(),
+            state: Mutex::new(PushState { has_new: true, ..PushState::default() }),
+            wakeup: Condvar::new(),
+        });
         let weak = Arc::downgrade(&shared);
-        shared.uploader.mirror.set_queue_listener(Box::new(move || {
+        shared.mirror.set_queue_listener(Box::new(move || {
             if let Some(shared) = weak.upgrade() {
                 // Notify once until the outbox is read, and not for each of thousands of new files.
                 let mut state = shared.state.lock();
@@ -121,21 +123,20 @@ impl Pusher {
                 }
             }
         }));
-        let worker = Worker::spawn("larder-push", &shared, PushTask::run)?;
+        let worker = Worker::spawn("larder-push", &shared, |task| task.run(uploader))?;
         Ok(Self { shared, worker })
     }
 
     /// Returns the state of the outbox.
     pub fn status(&self) -> Result<PushStatus> {
-        let uploader = &self.shared.uploader;
-        let sent_bytes = uploader.chunk_upload.sent_bytes();
-        let [resolved, conflicts] =
-            [&uploader.resolved, &uploader.conflicts].map(|count| count.load(Ordering::Relaxed));
-        let recovered = uploader.mirror.recovered();
+        let sent_bytes = self.shared.chunk_upload.sent_bytes();
+        let Resolutions { resolved, conflicts, .. } = *self.shared.resolutions.lock();
+        let recovered = self.shared.mirror.recovered();
         let (entries, mut state) = self.shared.number_arrivals()?;
-        let first = uploader.mirror.queued(0, 1)?.first().map(|entry| entry.number);
+        let first = self.shared.mirror.queued(0, 1)?.first().map(|entry| entry.number);
         let oldest = first.and_then(|first| state.arrivals.get(first)).map(|at| at.elapsed());
-        Ok(PushStatus { entries, oldest, sent_bytes, resolved, conflicts, recovered, ..state.status.clone() })
+        let trouble = state.trouble.clone();
+        Ok(PushStatus { entries, oldest, trouble, sent_bytes, resolved, conflicts, recovered })
     }
 
     /// Waits until the outbox is empty, at most for `limit`. Returns true if it is empty and everything is
@@ -144,12 +145,12 @@ impl Pusher {
     pub fn wait(&self, limit: Duration) -> Result<bool> {
         let deadline = Instant::now() + limit;
         let _waiter = Waiter::new(&self.shared);
-        let drive = &self.shared.uploader.chunk_upload.drive;
+        let drive = &self.shared.chunk_upload.drive;
         let mut retries = 0..UNSAVED_TRIES;
         loop {
             // Locked before the outbox is read, so that an upload that ends afterwards wakes this thread.
             let mut state = self.shared.state.lock();
-            let is_sent = self.shared.uploader.mirror.queue_len()?.len == 0;
+            let is_sent = self.shared.mirror.queue_len()?.len == 0;
             if is_sent && drive.unsaved().is_empty() {
                 return Ok(true);
             }
@@ -175,8 +176,8 @@ impl Pusher {
         state.rushed = true;
         self.shared.wakeup.notify_all();
         loop {
-            let is_sent = self.shared.uploader.mirror.queue_len()?.len == 0;
-            if is_sent || state.ended || state.status.trouble.is_some() {
+            let is_sent = self.shared.mirror.queue_len()?.len == 0;
+            if is_sent || state.ended || state.trouble.is_some() {
                 return Ok(false);
             }
             if self.shared.wakeup.wait_until(&mut state, deadline).timed_out() {
@@ -187,7 +188,7 @@ impl Pusher {
 
     /// Sets how later conflicts are resolved.
     pub fn set_policy(&self, policy: ConflictPolicy) {
-        *self.shared.uploader.policy.lock() = policy;
+        self.shared.resolutions.lock().policy = policy;
     }
 
     /// Retries at once what failed, because its cause may be gone.
@@ -211,8 +212,8 @@ impl Stoppable for PushTask {
     fn stop(&self) {
         self.state.lock().ended = true;
         self.wakeup.notify_all();
-        self.uploader.chunk_upload.end();
-        self.uploader.chunk_upload.origin.end();
+        self.chunk_upload.end();
+        self.chunk_upload.origin.end();
     }
 }
 
@@ -237,48 +238,45 @@ impl Drop for Waiter<'_> {
 }
 
 impl PushTask {
-    fn run(&self) {
-        let mut retry_state = RetryState::new(Instant::now());
+    fn run(&self, mut uploader: Uploader) {
         let mut saved_at = Instant::now();
-        while !self.is_over() {
+        while !self.state.lock().ended {
             if saved_at.elapsed() >= UNSAVED_EVERY {
                 // Files for which the disk had no room when a program closed them.
-                self.uploader.chunk_upload.drive.unsaved().retry();
+                self.chunk_upload.drive.unsaved().retry();
                 saved_at = Instant::now();
             }
             // The next step reports an error of the index.
             drop(self.number_arrivals());
-            retry_state.activity.is_rushed = self.is_rushed();
-            match retry_state.step(&self.uploader, Instant::now()) {
+            self.report_requests(&mut uploader);
+            match uploader.step(Instant::now()) {
                 StepOutcome::Sent => {
-                    if retry_state.deferrals.is_empty() {
-                        self.state.lock().status.trouble = None;
+                    if uploader.schedule.why_deferred().is_none() {
+                        self.state.lock().trouble = None;
                     }
                     self.wakeup.notify_all();
                 }
                 StepOutcome::Skipped => {}
                 StepOutcome::Idle => {
-                    self.state.lock().status.trouble = None;
+                    self.state.lock().trouble = None;
                     self.wakeup.notify_all();
-                    self.wait_for_entries();
+                    self.wait_for_change(UNSAVED_EVERY);
                 }
                 StepOutcome::Paused => {
-                    if let Err(why) = self.uploader.chunk_upload.check_pause() {
+                    if let Err(why) = self.chunk_upload.check_pause() {
                         self.note(&why);
                     }
-                    self.wait_for_entries();
+                    self.wait_for_change(UNSAVED_EVERY);
                 }
                 StepOutcome::Deferred(wait) => {
-                    if let Some(why) = retry_state.deferrals.why() {
+                    if let Some(why) = uploader.schedule.why_deferred() {
                         self.note(why);
                     }
-                    if self.wait_for_change(wait) {
-                        retry_state.deferrals.hurry();
-                    }
+                    self.wait_for_change(wait);
                 }
-                StepOutcome::Failed(error, pause) => {
+                StepOutcome::Failed(error, wait) => {
                     self.note(&error);
-                    self.pause(pause);
+                    self.wait_for_change(wait);
                 }
             }
         }
@@ -288,52 +286,40 @@ impl PushTask {
     fn number_arrivals(&self) -> Result<(u64, MutexGuard<'_, PushState>)> {
         // Locked before the outbox is read: an entry that is added afterwards reports its arrival later.
         let mut state = self.state.lock();
-        let QueueState { len, next, .. } = self.uploader.mirror.queue_len()?;
+        let QueueState { len, next, .. } = self.mirror.queue_len()?;
         state.arrivals.number(next, Instant::now());
         Ok((len, state))
     }
 
-    /// Returns true if no entry may be delayed.
-    fn is_rushed(&self) -> bool {
+    /// Passes on to the schedule what other threads have asked for.
+    fn report_requests(&self, uploader: &mut Uploader) {
         let mut state = self.state.lock();
-        std::mem::take(&mut state.rushed) || state.waiters > 0
+        if std::mem::take(&mut state.hurries) {
+            uploader.report(PushEvent::Hurried);
+        }
+        if std::mem::take(&mut state.rushed) || state.waiters > 0 {
+            uploader.report(PushEvent::Rushed);
+        }
     }
 
-    fn is_over(&self) -> bool {
-        self.state.lock().ended
-    }
-
-    /// Waits for new entries. Returns early to retry files that could not be stored.
-    fn wait_for_entries(&self) {
-        self.wait_for_change(UNSAVED_EVERY);
-    }
-
-    /// Waits for new entries, at most for `pause`, and then a moment for others. Returns true if the caller
-    /// should retry at once.
-    fn wait_for_change(&self, pause: Duration) -> bool {
+    /// Waits for new entries, at most for `pause`, and then a moment for others.
+    fn wait_for_change(&self, pause: Duration) {
         let mut state = self.state.lock();
         let is_urgent = |state: &PushState| state.ended || state.hurries || state.rushed;
         self.wakeup.wait_while_for(&mut state, |state| !state.has_new && !is_urgent(state), pause);
         if state.has_new && state.waiters == 0 {
-            self.wakeup.wait_while_for(&mut state, |state| !is_urgent(state), DEBOUNCE);
+            self.wakeup.wait_while_for(&mut state, |state| !is_urgent(state), GATHER);
         }
         // Last, so that no entry in between wakes this thread.
         state.has_new = false;
-        std::mem::take(&mut state.hurries)
-    }
-
-    fn pause(&self, pause: Duration) {
-        let mut state = self.state.lock();
-        self.wakeup.wait_while_for(&mut state, |state| !state.ended && !state.hurries, pause);
-        state.hurries = false;
     }
 
     fn note(&self, error: &Error) {
         let mut state = self.state.lock();
         let trouble = error.to_string();
-        if !state.ended && state.status.trouble.as_ref() != Some(&trouble) {
+        if !state.ended && state.trouble.as_ref() != Some(&trouble) {
             tracing::warn!(%error, "upload stalled");
-            state.status.trouble = Some(trouble);
+            state.trouble = Some(trouble);
             self.wakeup.notify_all();
         }
     }

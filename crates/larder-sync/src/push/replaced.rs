@@ -1,11 +1,10 @@
-//! Saves the upload of contents that were replaced or deleted since.
+//! Claimed → open: saves the upload of contents that were replaced or deleted since.
 //!
 //! Later changes are not coalesced into an entry that the server may have applied. After a start of the
 //! device, that is every entry. So an entry whose content is out of date is first sent without its chunks. If
 //! the server has not applied it, it refuses it, and the later changes are coalesced into it after all.
 
 use super::batch::Batch;
-use super::deferrals::Deferrals;
 use super::uploader::Uploader;
 use larder_core::{Result, existing};
 use larder_store::catalog::{OutboxStep, QueuedEntry};
@@ -19,12 +18,12 @@ const FORGOTTEN_NS: i64 = 29 * 24 * 3600 * 1_000_000_000;
 impl Uploader {
     /// Sends an entry of `batch` without its chunks if its content is out of date. Returns true if the outbox
     /// has changed, so that the batch has to be chosen again.
-    pub(super) fn send_replaced(&self, batch: &Batch, deferrals: &mut Deferrals) -> Result<bool> {
+    pub(super) fn send_replaced(&mut self, batch: &Batch) -> Result<bool> {
         for entry in &batch.entries {
             if !self.is_replaced(entry)? {
                 continue;
             }
-            if self.offer(entry, None, deferrals)? || self.mirror.claimed(entry.number)?.is_none() {
+            if self.offer(entry, None)? || self.mirror.claimed(entry.number)?.is_none() {
                 return Ok(true);
             }
         }

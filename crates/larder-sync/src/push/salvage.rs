@@ -1,4 +1,4 @@
-//! Resolves outbox entries with content that is neither on this device nor at the server.
+//! Deferred → rewritten: resolves entries with content that is neither on this device nor at the server.
 //!
 //! Another device may have it: the owner of a published file that was changed or copied here, but not read.
 //! The server then accepts the entry without these chunks.
@@ -12,7 +12,6 @@
 //! entry as it is.
 
 use super::chunk_upload::ChunkUpload;
-use super::deferrals::Deferrals;
 use super::uploader::Uploader;
 use crate::RetryStage;
 use bytes::Bytes;
@@ -20,26 +19,21 @@ use larder_core::{
     ChunkId, Error, ErrorKind, Head, HeadBuilder, LocatedExtent, ManifestCursor, ManifestEntry, NodeId,
     Result,
 };
+use larder_policy::push::PushEvent;
 use larder_protocol::{ASKED_MAX, Cancel, FETCHED_MAX, PUSHED_MAX, Refused, SOURCES_MAX};
 use larder_store::Lease;
 use larder_store::catalog::{Outbox, OutboxStep, QueuedEntry, entries};
 use std::collections::HashSet;
 use std::slice;
-use std::sync::atomic::Ordering;
 
 impl Uploader {
     /// Sends an entry without its chunks. With `sources`, the server can do without those that devices hold,
     /// as parts of the files that the entry changes, or of `sources`. Returns false if the server has not
     /// applied the entry and requires chunks. Otherwise the entry was sent, or refused for another reason and
     /// handled accordingly.
-    pub(super) fn offer(
-        &self,
-        entry: &QueuedEntry,
-        sources: Option<&[NodeId]>,
-        deferrals: &mut Deferrals,
-    ) -> Result<bool> {
+    pub(super) fn offer(&mut self, entry: &QueuedEntry, sources: Option<&[NodeId]>) -> Result<bool> {
         if self.mirror.is_blocked(entry)? {
-            deferrals.defer(entry, Error::unavailable("an earlier change was not sent yet"));
+            self.report(PushEvent::Deferred(entry, Error::unavailable("an earlier change was not sent yet")));
             return Ok(true);
         }
         let first = self.mirror.queued(0, PUSHED_MAX)?;
@@ -53,23 +47,20 @@ impl Uploader {
         };
         match answer.refused {
             None => {
-                self.sent.fetch_add(answer.done as u64, Ordering::Relaxed);
-                deferrals.done(slice::from_ref(&entry));
+                self.acknowledged(slice::from_ref(&entry));
                 Ok(true)
             }
             // Later writes may still replace the missing chunks.
             Some((Refused::Lacks(_), _)) => self.mirror.reopen(slice::from_ref(&entry)).map(|()| false),
-            Some((Refused::Failed(error), news)) => {
-                self.refused(&entry, error, news, deferrals).map(|_| true)
-            }
+            Some((Refused::Failed(error), news)) => self.refused(&entry, error, news).map(|_| true),
         }
     }
 
     /// Rewrites an entry so that it uploads the rest of its contents, or defers it if it is not certain what
     /// is lost. Returns false if no content is lost: the entry can be sent later.
-    pub(super) fn salvage(&self, entry: &QueuedEntry, deferrals: &mut Deferrals) -> Result<bool> {
+    pub(super) fn salvage(&mut self, entry: &QueuedEntry) -> Result<bool> {
         let sources = self.sources_of(entry)?;
-        if !sources.is_empty() && self.offer(entry, Some(&sources), deferrals)? {
+        if !sources.is_empty() && self.offer(entry, Some(&sources))? {
             return Ok(true);
         }
         // Claim it first, so that later writes are not merged into it.
@@ -83,7 +74,7 @@ impl Uploader {
             Ok(lost_bytes) => lost_bytes,
             // Other entries do not wait until the error has passed.
             Err(error) => {
-                deferrals.defer(&entry, self.named(&entry, &error));
+                self.defer(&entry, &error);
                 return Ok(true);
             }
         };
@@ -93,8 +84,7 @@ impl Uploader {
             lost_bytes,
             "content lost on this device; the rest is saved as a recovered file"
         );
-        let names = self.names();
-        let ops = self.mirror.recover_rest(&entry, &self.how(&names, RetryStage::Over))?;
+        let ops = self.with_options(RetryStage::Over, |how| self.mirror.recover_rest(&entry, how))?;
         self.mirror.rewrite(ops, Vec::new(), |ops| self.commit(ops)).map(|()| true)
     }
 
@@ -103,7 +93,7 @@ impl Uploader {
     fn sources_of(&self, entry: &QueuedEntry) -> Result<Vec<NodeId>> {
         let drive = self.drive();
         let mut absent = HashSet::new();
-        for head in entry.steps.iter().filter_map(OutboxStep::head) {
+        for head in entry.heads() {
             drive.contents().each_chunk(head, |ids| {
                 absent.extend(drive.chunks().missing(ids)?);
                 Ok(())

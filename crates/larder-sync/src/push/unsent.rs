@@ -1,4 +1,4 @@
-//! Sums up what the server does not have yet, for people who unmount a project.
+//! Open and claimed entries, for people: sums up what the server does not have when they unmount a project.
 
 use super::Pusher;
 use larder_core::{Head, NodeId, Result};
@@ -25,7 +25,7 @@ impl Pusher {
     /// Sends what waits, at most for `limit`, and as long as nothing prevents it. Returns what is left.
     pub fn finish(&self, limit: Duration) -> Result<UnsentFiles> {
         self.rush(limit)?;
-        let outbox = &*self.shared.uploader.mirror;
+        let outbox = &*self.shared.mirror;
         let mut sizes: BTreeMap<NodeId, u64> = BTreeMap::new();
         let mut number = 0;
         for _ in 0..READ_MAX / PUSHED_MAX {

@@ -1,22 +1,26 @@
-//! Sends entries of the outbox to the server, and handles those that it refuses. `retry_state` calls it for
-//! each step, and decides on the pauses. `conflict` finds the replacement of a refused entry.
+//! Claimed → acknowledged, deferred or rewritten: sends entries, and acts on the answer of the server.
+//!
+//! It never decides when: it reports what happens to the [`PushSchedule`], and does what that says.
+//! `conflict` finds the replacement of a refused entry.
 
-use super::activity::Activity;
-use super::batch::Batch;
+use super::batch::{Batch, folders_of};
 use super::chunk_upload::ChunkUpload;
-use super::deferrals::{Deferrals, affects_all, affects_chunks, has_content, is_temporary, needs_room};
 use super::{ConflictSettings, Label};
 use crate::{ConflictPolicy, Mirror, ResolveOptions, RetryStage, SyncParts};
-use larder_core::{Error, ErrorKind, Result, Timestamp};
+use larder_core::{ChunkId, Error, ErrorKind, Result};
 use larder_drive::conflict::Conflict;
 use larder_drive::{Actor, Drive};
+use larder_policy::push::{PushAction, PushEvent};
+use larder_policy::retry::BASE;
+use larder_policy::{PushSchedule, Tick};
 use larder_protocol::{PUSHED_MAX, Refused, RemoteChange};
-use larder_store::catalog::QueuedEntry;
+use larder_store::catalog::{Outbox, QueuedEntry};
 use larder_store::{Durability, Op};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::slice;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 /// Maximum number of times that an entry is sent again unchanged if the reason for its refusal is unknown.
 const TRIES: u32 = 3;
@@ -31,93 +35,93 @@ const REFUSALS_MAX: u32 = 4096;
 /// Pages that are requested at a time to reconcile mirror and server.
 const RECONCILED_PAGES: usize = 4;
 
-/// The work that remains after a step.
-pub(super) enum RemainingWork {
-    /// There may be more to send.
-    More,
+/// The outcome of a step.
+#[derive(Debug)]
+pub enum StepOutcome {
+    /// Entries were sent, and there may be more.
+    Sent,
     /// An entry was deferred, and there may be more to send.
     Skipped,
     /// The outbox is empty.
     Idle,
-    /// All entries in the outbox are deferred, wait for a folder to rest, or depend on such an entry.
-    Deferred,
     /// Pushes are paused.
     Paused,
+    /// All entries wait. The next one is due after this time.
+    Deferred(Duration),
+    /// The step failed, and is retried after this time.
+    Failed(Error, Duration),
 }
 
-/// Counts the refusals of the first entry, and adapts the batch size.
-pub(super) struct Refusals {
-    number: u64,
-    count: u32,
-    fit: usize,
+/// How often an entry was refused, by reason.
+#[derive(Clone, Copy, Default)]
+struct Refusals {
+    /// Neither a rewrite nor its chunks were a remedy.
+    unresolved: u32,
+    rewrites: u32,
+    /// The server lacked chunks.
+    lacks: u32,
 }
 
-impl Default for Refusals {
-    fn default() -> Self {
-        Self { number: 0, count: 0, fit: PUSHED_MAX }
-    }
+/// How refusals are resolved, and how many were. Other threads see this while a step runs.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Resolutions {
+    pub(super) policy: ConflictPolicy,
+    pub(super) resolved: u64,
+    /// Those that were recorded. Many refusals need no record, such as those of equal files.
+    pub(super) conflicts: u64,
 }
 
-impl Refusals {
-    fn turn_to(&mut self, number: u64) {
-        if self.number != number {
-            (self.number, self.count) = (number, 0);
-        }
-    }
-
-    /// Returns the batch size: twice the number of entries that were accepted before the last refusal. If
-    /// another device has uploaded the same tree, every entry is refused, and with a fixed size all entries
-    /// behind it would be sent again each time.
-    fn fit(&self) -> usize {
-        self.fit
-    }
-
-    fn answered(&mut self, done: usize, is_refused: bool) {
-        let base = if is_refused { done } else { self.fit };
-        self.fit = (2 * base).clamp(1, PUSHED_MAX);
-    }
-}
-
-/// Entries that were not sent because some of their chunks could not be sent.
-struct UnsentEntries<'a> {
-    entries: &'a [QueuedEntry],
-    error: Error,
-    /// [`ChunkUpload::attempted_bytes`] before the attempt.
-    attempted_bytes: u64,
-}
-
-/// The names for conflicts that are found now.
-pub(super) struct Names {
-    at: Timestamp,
-    label: String,
-    recovered: String,
-}
-
-/// Sends the entries of a mirror's outbox.
-pub(super) struct Uploader {
-    pub(super) chunk_upload: ChunkUpload,
+/// Sends the outbox of a mirror, in steps that the caller times. [`crate::Pusher`] calls it from a thread.
+pub struct Uploader {
+    pub(super) chunk_upload: Arc<ChunkUpload>,
     pub(super) mirror: Arc<Mirror>,
-    pub(super) actor: Actor,
+    pub(super) resolutions: Arc<Mutex<Resolutions>>,
+    pub(super) schedule: PushSchedule,
+    actor: Actor,
     label: Label,
     recovered: Label,
-    pub(super) policy: Mutex<ConflictPolicy>,
-    /// Number of entries that the server has applied.
-    pub(super) sent: AtomicU64,
-    /// Number of refusals that were resolved.
-    pub(super) resolved: AtomicU64,
-    /// Number of conflicts that were recorded. Many refusals need no record, such as those of equal files.
-    pub(super) conflicts: AtomicU64,
+    begun: Instant,
+    /// The start of the last step.
+    now: Tick,
+    /// The number of the first entry that the schedule does not know.
+    unreported: u64,
+    /// By the number of the entry.
+    refusals: BTreeMap<u64, Refusals>,
+    /// The most entries of a request: twice as many as were accepted before the last refusal. If another
+    /// device has uploaded the same tree, every entry is refused, and with a fixed size all entries behind it
+    /// would be sent again each time.
+    batch_max: usize,
 }
 
 impl Uploader {
-    pub(super) fn new(parts: SyncParts, settings: ConflictSettings) -> Self {
+    /// Creates an upload that begins at `begun`.
+    pub fn new(parts: SyncParts, settings: ConflictSettings, begun: Instant) -> Self {
         let SyncParts { drive, mirror, origin, actor } = parts;
-        let chunk_upload = ChunkUpload::new(drive, origin);
         let ConflictSettings { label, recovered, policy } = settings;
-        let policy = Mutex::new(policy);
-        let sent = AtomicU64::new(0);
-        let [resolved, conflicts] = [0; 2].map(AtomicU64::new);
-        Self { chunk_upload, mirror, actor, label, recovered, policy, sent, resolved, conflicts }
+        Self {
+            chunk_upload: Arc::new(ChunkUpload::new(drive, origin)),
+            mirror,
+            resolutions: Arc::new(Mutex::new(Resolutions { policy, ..Resolutions::default() })),
+            schedule: PushSchedule::default(),
+            actor,
+            label,
+            recovered,
+            begun,
+            now: Tick(0),
+            unreported: 0,
+            refusals: BTreeMap::new(),
+            batch_max: PUSHED_MAX,
+        }
+    }
+
+    /// Returns the number of bytes of content that the server accepted.
+    pub fn sent_bytes(&self) -> u64 {
+        self.chunk_upload.sent_bytes()
+    }
+
+    /// Reports an event to the schedule.
+    pub fn report(&mut self, event: PushEvent<'_>) {
+        self.schedule.handle(self.now, event);
     }
 
     pub(super) fn drive(&self) -> &Drive {
@@ -128,133 +132,174 @@ impl Uploader {
         self.drive().commit(&self.actor, Vec::new(), ops, Durability::Process).map(drop)
     }
 
-    /// Sends the first entries that do not have to wait, then reconciles a part of the folders in doubt.
-    pub(super) fn step(
-        &self,
-        refusals: &mut Refusals,
-        deferrals: &mut Deferrals,
-        activity: &mut Activity,
-    ) -> Result<RemainingWork> {
-        let next = self.send_batch(refusals, deferrals, activity)?;
+    /// Sends one request if the schedule allows it, then reconciles a part of the folders in doubt.
+    pub fn step(&mut self, now: Instant) -> StepOutcome {
+        self.now = Tick(0).after(now.saturating_duration_since(self.begun));
+        let sent_bytes = self.sent_bytes();
+        let outcome = self.try_step();
+        // Chunks stay at the server, so the upload of a large file goes on even if it crashes repeatedly.
+        if self.sent_bytes() > sent_bytes || matches!(outcome, Ok(StepOutcome::Sent)) {
+            self.report(PushEvent::Progressed);
+        }
+        outcome.unwrap_or_else(|error| {
+            if error.kind() == ErrorKind::Denied {
+                self.mirror.check_permission();
+            }
+            self.report(PushEvent::Failed(self.drive().jitter()));
+            StepOutcome::Failed(error, self.wait())
+        })
+    }
+
+    fn try_step(&mut self) -> Result<StepOutcome> {
+        self.report_new_entries()?;
+        let outcome = match self.schedule.next(self.now) {
+            PushAction::Send => self.send_batch()?,
+            PushAction::AwaitRest => StepOutcome::Deferred(self.wait()),
+            PushAction::BackOff => return Ok(StepOutcome::Deferred(self.wait())),
+        };
         let compare = || self.mirror.compare_some(RECONCILED_PAGES, |ops| self.commit(ops));
-        match next {
-            RemainingWork::More => match compare() {
+        match outcome {
+            StepOutcome::Sent => match compare() {
                 Ok(_) => {}
                 // Changes come first. Once there are none, this is retried, and its error is reported.
                 Err(error) => tracing::debug!(%error, "reconciling failed; retrying later"),
             },
-            RemainingWork::Idle | RemainingWork::Deferred if !compare()? => return Ok(RemainingWork::More),
+            StepOutcome::Idle | StepOutcome::Deferred(_) if !compare()? => return Ok(StepOutcome::Sent),
+            StepOutcome::Idle => {
+                self.refusals.clear();
+                self.report(PushEvent::Emptied);
+            }
             _ => {}
         }
-        Ok(next)
+        Ok(outcome)
     }
 
-    fn send_batch(
-        &self,
-        refusals: &mut Refusals,
-        deferrals: &mut Deferrals,
-        activity: &mut Activity,
-    ) -> Result<RemainingWork> {
-        let Some(cut) = &mut activity.cut else { return Ok(RemainingWork::Deferred) };
-        let mut batch = Batch::next(&*self.mirror, deferrals, cut, refusals.fit())?;
+    /// Returns the time until the schedule has something to do.
+    fn wait(&self) -> Duration {
+        self.schedule.wake_at().map_or(BASE, |at| at.since(self.now))
+    }
+
+    fn report_new_entries(&mut self) -> Result<()> {
+        let end = self.mirror.queue_state()?.next;
+        while self.unreported < end {
+            let page = self.mirror.queued(self.unreported, PUSHED_MAX)?;
+            for entry in &page {
+                self.report(PushEvent::Queued(entry, &folders_of(entry, &*self.mirror)?));
+            }
+            self.unreported = page.last().map_or(end, |last| last.number + 1);
+        }
+        Ok(())
+    }
+
+    pub(super) fn next_batch(&mut self) -> Result<Batch> {
+        Batch::next(&*self.mirror, &mut self.schedule, self.now, self.batch_max)
+    }
+
+    fn send_batch(&mut self) -> Result<StepOutcome> {
+        let mut batch = self.next_batch()?;
         if batch.entries.is_empty() {
-            activity.cut = None;
-            let is_idle = deferrals.is_empty() && batch.passed.is_empty() && activity.wait().is_none();
-            return Ok(if is_idle { RemainingWork::Idle } else { RemainingWork::Deferred });
+            self.report(PushEvent::CutEnded);
+            let is_idle = batch.passed.is_empty() && self.schedule.wake_at().is_none();
+            return Ok(if is_idle { StepOutcome::Idle } else { StepOutcome::Deferred(self.wait()) });
         }
         if self.chunk_upload.check_pause().is_err() {
-            return Ok(RemainingWork::Paused);
+            return Ok(StepOutcome::Paused);
         }
-        if self.send_replaced(&batch, deferrals)? {
-            return Ok(RemainingWork::Skipped);
+        if self.send_replaced(&batch)? {
+            return Ok(StepOutcome::Skipped);
         }
         let entry = batch.entries[0].number;
-        let entries = batch.entries.len();
-        let _span = tracing::debug_span!("push", entry, entries).entered();
+        let _span = tracing::debug_span!("push", entry, entries = batch.entries.len()).entered();
         let attempted_bytes = self.chunk_upload.attempted_bytes();
-        let entries = match self.claim(&mut batch, cut, deferrals, refusals.fit()) {
+        let entries = match self.claim(&mut batch) {
             Ok(entries) => entries,
-            Err(error) => {
-                return self.defer_unsent(
-                    UnsentEntries { entries: &batch.entries, error, attempted_bytes },
-                    deferrals,
-                );
-            }
+            Err(error) => return self.defer_unsent(&batch.entries, error, attempted_bytes),
         };
         let answer = self.mirror.push(&entries, |ops| self.commit(ops))?;
         tracing::debug!(accepted = answer.done, "entries sent");
         if batch.is_last && answer.done == entries.len() {
-            activity.cut = None;
+            self.report(PushEvent::CutEnded);
         }
-        refusals.answered(answer.done, answer.refused.is_some());
-        self.sent.fetch_add(answer.done as u64, Ordering::Relaxed);
-        deferrals.done(&entries[..answer.done]);
-        let Some((why, news)) = answer.refused else { return Ok(RemainingWork::More) };
+        let accepted = if answer.refused.is_some() { answer.done } else { self.batch_max };
+        self.batch_max = (2 * accepted).clamp(1, PUSHED_MAX);
+        self.acknowledged(&entries[..answer.done]);
+        let Some((why, news)) = answer.refused else { return Ok(StepOutcome::Sent) };
         let entry = &entries[answer.done];
-        refusals.turn_to(entry.number);
         match why {
             // The entry may be accepted in a batch of its own.
             Refused::Failed(error) if is_temporary(error.kind()) && answer.done > 0 => {
                 tracing::debug!(entry = entry.number, %error, "retrying the rest of the batch");
+                Ok(StepOutcome::Sent)
             }
-            Refused::Failed(error) => return self.refused(entry, error, news, deferrals),
-            Refused::Lacks(ids) => {
-                refusals.count += 1;
-                if refusals.count >= REFUSALS_MAX {
-                    return Err(Error::unavailable("the server repeatedly lost chunks that it had received"));
-                }
-                let attempted_bytes = self.chunk_upload.attempted_bytes();
-                if let Err(error) = self.chunk_upload.send_refused(entry, &ids) {
-                    let entries = slice::from_ref(entry);
-                    return self.defer_unsent(UnsentEntries { entries, error, attempted_bytes }, deferrals);
-                }
-            }
+            Refused::Failed(error) => self.refused(entry, error, news),
+            Refused::Lacks(ids) => self.send_lacked(entry, &ids),
         }
-        Ok(RemainingWork::More)
+    }
+
+    pub(super) fn acknowledged(&mut self, entries: &[QueuedEntry]) {
+        for entry in entries {
+            self.refusals.remove(&entry.number);
+        }
+        self.report(PushEvent::Acknowledged(entries));
+    }
+
+    fn refusals_of(&mut self, entry: &QueuedEntry) -> &mut Refusals {
+        self.refusals.entry(entry.number).or_default()
+    }
+
+    /// Sends the chunks for lack of which the server has refused an entry.
+    fn send_lacked(&mut self, entry: &QueuedEntry, ids: &[ChunkId]) -> Result<StepOutcome> {
+        let refusals = self.refusals_of(entry);
+        refusals.lacks += 1;
+        if refusals.lacks >= REFUSALS_MAX {
+            return Err(Error::unavailable("the server repeatedly lost chunks that it had received"));
+        }
+        let attempted_bytes = self.chunk_upload.attempted_bytes();
+        match self.chunk_upload.send_refused(entry, ids) {
+            Ok(()) => Ok(StepOutcome::Sent),
+            Err(error) => self.defer_unsent(slice::from_ref(entry), error, attempted_bytes),
+        }
     }
 
     /// Defers or rewrites an entry that the server refused because of `error`.
     ///
     /// # Errors
-    /// `error` itself, if it affects all entries alike; errors of the index.
+    /// `error` itself, if it affects all entries alike.
     pub(super) fn refused(
-        &self,
+        &mut self,
         entry: &QueuedEntry,
         error: Error,
         news: Vec<RemoteChange>,
-        deferrals: &mut Deferrals,
-    ) -> Result<RemainingWork> {
+    ) -> Result<StepOutcome> {
         match error.kind() {
-            kind if kind.is_full() && needs_room(entry) => {
+            kind if kind.is_full() && entry.needs_room() => {
                 self.mirror.reopen(slice::from_ref(entry))?;
-                deferrals.defer_no_space(entry, self.named(entry, &error), 0);
-                Ok(RemainingWork::Skipped)
+                self.report(PushEvent::NoRoom(entry, self.named(entry, &error), 0));
+                Ok(StepOutcome::Skipped)
             }
             kind if affects_all(kind) => Err(error),
-            kind if is_temporary(kind) => Ok(self.defer(entry, &error, deferrals)),
-            _ => self.resolve(entry, &error, news, deferrals),
+            kind if is_temporary(kind) => Ok(self.defer(entry, &error)),
+            _ => self.resolve(entry, &error, news),
         }
     }
 
     /// Rewrites a refused entry, or defers it. Each refusal counts, so that this ends: after too many
     /// rewrites, the content goes into the recovery folder.
     fn resolve(
-        &self,
+        &mut self,
         entry: &QueuedEntry,
         error: &Error,
         news: Vec<RemoteChange>,
-        deferrals: &mut Deferrals,
-    ) -> Result<RemainingWork> {
+    ) -> Result<StepOutcome> {
         let rewrites_max = REWRITES_MAX.saturating_add(entry.steps.len() as u32);
-        let count = deferrals.rewrites(entry);
-        let stage = match deferrals.count_of(entry) {
-            _ if count >= rewrites_max => RetryStage::Over,
+        let Refusals { unresolved, rewrites, .. } = *self.refusals_of(entry);
+        let stage = match unresolved {
+            _ if rewrites >= rewrites_max => RetryStage::Over,
             TRIES.. => RetryStage::None,
             _ => RetryStage::Some,
         };
-        let names = self.names();
         let mut noted = 0;
-        let rewritten = match self.mirror.resolve(entry, error, &news, &self.how(&names, stage)) {
+        let rewritten = match self.with_options(stage, |how| self.mirror.resolve(entry, error, &news, how)) {
             Ok(Some(instead)) => {
                 tracing::info!(entry = entry.number, %error, ?instead, "resolving a conflict");
                 noted = instead.iter().filter(|op| Conflict::is_noted_by(op)).count() as u64;
@@ -267,92 +312,98 @@ impl Uploader {
             Ok(()) => {}
             // The entry may be resolved later. Others do not have to wait for it.
             Err(error) if !affects_all(error.kind()) && !is_temporary(error.kind()) => {
-                deferrals.count(entry);
-                return Ok(self.defer(entry, &error, deferrals));
+                self.refusals_of(entry).unresolved += 1;
+                return Ok(self.defer(entry, &error));
             }
             Err(error) => return Err(error),
         }
-        self.resolved.fetch_add(1, Ordering::Relaxed);
-        self.conflicts.fetch_add(noted, Ordering::Relaxed);
-        deferrals.rewrite(entry);
+        self.refusals_of(entry).rewrites += 1;
+        let mut resolutions = self.resolutions.lock();
+        resolutions.resolved += 1;
+        resolutions.conflicts += noted;
+        drop(resolutions);
         // The recovery folder was refused, too: from now on the entry is retried like any other failure.
-        let is_over = count >= rewrites_max.saturating_mul(2);
-        Ok(if is_over { self.defer(entry, error, deferrals) } else { RemainingWork::More })
+        let is_over = rewrites >= rewrites_max.saturating_mul(2);
+        Ok(if is_over { self.defer(entry, error) } else { StepOutcome::Sent })
     }
 
-    /// Returns the names for conflicts that are found now.
-    pub(super) fn names(&self) -> Names {
+    /// Calls `resolve` with the options for a conflict that is found now.
+    pub(super) fn with_options<T>(
+        &self,
+        stage: RetryStage,
+        resolve: impl FnOnce(&ResolveOptions<'_>) -> T,
+    ) -> T {
         let at = self.drive().now();
-        Names { at, label: (self.label)(at), recovered: (self.recovered)(at) }
+        let policy = self.resolutions.lock().policy;
+        resolve(&ResolveOptions {
+            label: &(self.label)(at),
+            recovered: &(self.recovered)(at),
+            policy,
+            stage,
+            at,
+        })
     }
 
-    pub(super) fn how<'a>(&self, names: &'a Names, stage: RetryStage) -> ResolveOptions<'a> {
-        let Names { at, label, recovered } = names;
-        ResolveOptions { label, recovered, policy: *self.policy.lock(), stage, at: *at }
+    pub(super) fn defer(&mut self, entry: &QueuedEntry, error: &Error) -> StepOutcome {
+        self.report(PushEvent::Deferred(entry, self.named(entry, error)));
+        StepOutcome::Skipped
     }
 
-    fn defer(&self, entry: &QueuedEntry, error: &Error, deferrals: &mut Deferrals) -> RemainingWork {
-        deferrals.defer(entry, self.named(entry, error));
-        RemainingWork::Skipped
-    }
-
-    /// Defers the entries whose own chunks cannot be sent.
+    /// Defers those of `entries` whose own chunks cannot be sent. `attempted_bytes` is the count from before
+    /// the attempt that failed with `error`.
     ///
     /// # Errors
-    /// The original error, if it does not concern single entries.
-    fn defer_unsent(&self, unsent: UnsentEntries<'_>, deferrals: &mut Deferrals) -> Result<RemainingWork> {
-        let UnsentEntries { entries, error, attempted_bytes } = unsent;
+    /// `error` itself, if it does not concern single entries.
+    fn defer_unsent(
+        &mut self,
+        entries: &[QueuedEntry],
+        error: Error,
+        attempted_bytes: u64,
+    ) -> Result<StepOutcome> {
         if !affects_chunks(error.kind()) {
             return Err(error);
         }
-        let with_content: Vec<&QueuedEntry> = entries.iter().filter(|entry| has_content(entry)).collect();
+        let with_content: Vec<&QueuedEntry> = entries.iter().filter(|entry| entry.has_content()).collect();
         if let [only] = with_content[..] {
-            let wasted_bytes = self.chunk_upload.attempted_bytes() - attempted_bytes;
-            self.defer_content(only, &error, wasted_bytes, deferrals)?;
-            return Ok(RemainingWork::Skipped);
+            self.defer_content(only, &error, attempted_bytes)?;
+            return Ok(StepOutcome::Skipped);
         }
         let mut is_found = false;
         for entry in with_content {
-            if is_found && deferrals.lacks_room_for(entry) {
+            if is_found && self.schedule.lacks_room_for(entry) {
                 continue;
             }
             let attempted_bytes = self.chunk_upload.attempted_bytes();
             match self.chunk_upload.send_lacking(slice::from_ref(entry)) {
                 Err(error) if affects_chunks(error.kind()) => {
-                    let wasted_bytes = self.chunk_upload.attempted_bytes() - attempted_bytes;
-                    self.defer_content(entry, &error, wasted_bytes, deferrals)?;
+                    self.defer_content(entry, &error, attempted_bytes)?;
                     is_found = true;
                 }
                 outcome => outcome?,
             }
         }
-        if is_found { Ok(RemainingWork::Skipped) } else { Err(error) }
+        if is_found { Ok(StepOutcome::Skipped) } else { Err(error) }
     }
 
     /// Defers an entry whose chunks cannot be sent. If the server has no room for them, the entry is
     /// reopened: later writes are merged into it, and a deletion cancels it.
-    fn defer_content(
-        &self,
-        entry: &QueuedEntry,
-        error: &Error,
-        wasted_bytes: u64,
-        deferrals: &mut Deferrals,
-    ) -> Result<()> {
+    fn defer_content(&mut self, entry: &QueuedEntry, error: &Error, attempted_bytes: u64) -> Result<()> {
         if !error.kind().is_full() {
-            if error.kind() == ErrorKind::Corrupt && self.offer(entry, Some(&[]), deferrals)? {
+            if error.kind() == ErrorKind::Corrupt && self.offer(entry, Some(&[]))? {
                 return Ok(());
             }
             if let Some(instead) = self.mirror.without_server_content(entry) {
                 return self.mirror.rewrite(instead, Vec::new(), |ops| self.commit(ops));
             }
-            deferrals.count(entry);
-            let is_tried = deferrals.count_of(entry).is_multiple_of(LOST_TRIES);
-            if error.kind() == ErrorKind::Corrupt && is_tried && self.salvage(entry, deferrals)? {
+            self.refusals_of(entry).unresolved += 1;
+            let is_tried = self.refusals_of(entry).unresolved.is_multiple_of(LOST_TRIES);
+            if error.kind() == ErrorKind::Corrupt && is_tried && self.salvage(entry)? {
                 return Ok(());
             }
-            deferrals.defer(entry, self.named(entry, error));
+            self.defer(entry, error);
             return Ok(());
         }
+        let wasted_bytes = self.chunk_upload.attempted_bytes() - attempted_bytes;
         if let Some(claimed) = self.mirror.claimed(entry.number)?
             && !self.mirror.is_blocked(&claimed)?
         {
@@ -360,17 +411,17 @@ impl Uploader {
             // and shows that.
             let pushed = self.mirror.push(slice::from_ref(&claimed), |ops| self.commit(ops))?;
             if pushed.done > 0 {
-                deferrals.done(&[claimed]);
+                self.acknowledged(&[claimed]);
                 return Ok(());
             }
             self.mirror.reopen(slice::from_ref(&claimed))?;
         }
-        deferrals.defer_no_space(entry, self.named(entry, error), wasted_bytes);
+        self.report(PushEvent::NoRoom(entry, self.named(entry, error), wasted_bytes));
         Ok(())
     }
 
     /// Adds the path that an entry concerns to an error. Users do not know node ids.
-    pub(super) fn named(&self, entry: &QueuedEntry, error: &Error) -> Error {
+    fn named(&self, entry: &QueuedEntry, error: &Error) -> Error {
         let why = match error.kind() {
             ErrorKind::NotFound => "it no longer exists on the server, or its folder does not".to_owned(),
             ErrorKind::Conflict | ErrorKind::Exists => {
@@ -385,4 +436,21 @@ impl Uploader {
         };
         Error::new(error.kind(), what)
     }
+}
+
+/// Returns true for errors that concern only the entry whose chunks are sent.
+fn affects_chunks(kind: ErrorKind) -> bool {
+    kind.is_full() || matches!(kind, ErrorKind::Corrupt | ErrorKind::Internal)
+}
+
+/// Returns true for errors that affect all entries alike.
+fn affects_all(kind: ErrorKind) -> bool {
+    kind.is_full() || matches!(kind, ErrorKind::Denied | ErrorKind::ReadOnly)
+}
+
+/// Returns true for errors that pass, or that a user has to correct.
+fn is_temporary(kind: ErrorKind) -> bool {
+    use ErrorKind::{Corrupt, Internal, Locked, OutOfMemory, RateLimited, Unavailable, Unsupported};
+    let passes = matches!(kind, Unavailable | RateLimited | OutOfMemory | Locked);
+    passes || affects_all(kind) || matches!(kind, Corrupt | Internal | Unsupported)
 }

@@ -12,7 +12,7 @@ use larder_store::catalog::NewNode;
 use larder_store::faulty::{Faults, Faulty};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, Durability, KvCatalog, Op};
-use larder_sync::{ConflictPolicy, ConflictSettings, ManualPusher, Mirror, StepOutcome, SyncParts};
+use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncParts, Uploader};
 use larder_testkit::{Request, Server};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -111,11 +111,11 @@ impl Device {
     }
 
     /// Returns an upload of its changes that begins at `now`.
-    pub fn upload(&self, now: Instant) -> ManualPusher {
+    pub fn upload(&self, now: Instant) -> Uploader {
         let label = Box::new(|_| "conflict".into());
         let recovered = Box::new(|_| "Recovered".into());
         let conflicts = ConflictSettings { label, recovered, policy: ConflictPolicy::KeepBoth };
-        ManualPusher::new(self.parts.clone(), conflicts, now)
+        Uploader::new(self.parts.clone(), conflicts, now)
     }
 
     /// Sends all changes. Returns how long they have waited.

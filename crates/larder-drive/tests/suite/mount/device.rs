@@ -6,12 +6,13 @@ use larder_core::{Error, ErrorKind, NodeId, Result, Timestamp};
 use larder_drive::{
     Actor, Clock, Door, Drive, DriveParts, DriveSettings, Handle, Mount, Placements, RenameFlags,
 };
+use larder_policy::push::PushEvent;
 use larder_protocol::{Origin, RulesRecord};
 use larder_store::catalog::Outbox;
 use larder_store::faulty::{Faults, Faulty};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, KvCatalog, Lease, Put};
-use larder_sync::{ConflictPolicy, ConflictSettings, ManualPusher, Mirror, StepOutcome, SyncParts, catch_up};
+use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncParts, Uploader, catch_up};
 use larder_testkit::Server;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub struct Device {
     drive: Arc<Drive>,
     clock: Clock,
     follower: Actor,
-    steps: Mutex<(ManualPusher, Instant)>,
+    steps: Mutex<(Uploader, Instant)>,
 }
 
 /// A chunk store that runs `meanwhile` once, before it stores the next chunk.
@@ -69,7 +70,7 @@ impl Device {
         let begun = Instant::now();
         let actor = follower.clone();
         let parts = SyncParts { drive: drive.clone(), mirror: mirror.clone(), origin, actor };
-        let steps = ManualPusher::new(parts, conflicts, begun);
+        let steps = Uploader::new(parts, conflicts, begun);
         let mount = drive.mount();
         let actor = Actor::new(Door::Mount, 0, 0, "");
         let steps = Mutex::new((steps, begun));
@@ -155,7 +156,8 @@ impl Device {
         {
             let (steps, now) = &mut *self.steps.lock();
             *now += later;
-            let after = steps.step_at_once(*now);
+            steps.report(PushEvent::Rushed);
+            let after = steps.step(*now);
             assert!(matches!(after, StepOutcome::Sent), "{after:?}");
         }
         self.push_due(Duration::ZERO);

@@ -2,12 +2,13 @@
 
 use super::{commit, follow, mirror_over, name, tree};
 use larder_core::{ChunkId, Extent, Head, NodeContent, NodeId, NodeKind, Result, Timestamp};
+use larder_policy::push::DeferredEntries;
 use larder_protocol::Refused;
 use larder_store::catalog::{NewNode, QueuedEntry, Replace, Unlink};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
-use larder_sync::{ConflictPolicy, DeferredEntries, Mirror, ResolveOptions, RetryStage};
+use larder_sync::{ConflictPolicy, Mirror, ResolveOptions, RetryStage};
 use larder_testkit::Server;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use larder_store::catalog::Outbox;
 use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::MemoryChunks;
 use larder_store::{ChunkStore, KvCatalog};
-use larder_sync::{ConflictPolicy, ConflictSettings, ManualPusher, Mirror, StepOutcome, SyncParts, catch_up};
+use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncParts, Uploader, catch_up};
 use larder_testkit::Random;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,7 +36,7 @@ pub struct Device {
     /// Its clock.
     pub clock: Clock,
     drive: Arc<Drive>,
-    steps: ManualPusher,
+    steps: Uploader,
     disk: Disk,
     chunks: Arc<MemoryChunks>,
     faults: Faults,
@@ -85,7 +85,7 @@ impl Device {
         let conflicts = ConflictSettings { label, recovered, policy };
         let actor = Actor::new(Door::Api, 0, 0, "larder");
         let parts = SyncParts { drive: drive.clone(), mirror: mirror.clone(), origin, actor: actor.clone() };
-        let steps = ManualPusher::new(parts, conflicts, begun);
+        let steps = Uploader::new(parts, conflicts, begun);
         let wakes_at = Duration::ZERO;
         let user = User::new(way.clone(), mirror.clone(), drive.clone(), faults.clone());
         Self { way, mirror, user, clock, drive, steps, disk, chunks, faults, policy, actor, begun, wakes_at }

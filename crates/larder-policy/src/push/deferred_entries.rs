@@ -1,9 +1,7 @@
-//! Decides which outbox entries may be sent before earlier ones that are deferred. `push::batch` uses this to
-//! choose what it sends, and `conflict::resolve` to find entries that have to wait. `push::deferrals` decides
-//! which ones are deferred.
+//! Decides which entries depend on earlier ones that wait. No entry overtakes an earlier one about the same
+//! name or node.
 
-use larder_core::{Location, NodeId, OutboxStep, Removal};
-use larder_store::catalog::QueuedEntry;
+use larder_core::{Location, NodeId, OutboxStep, QueuedEntry, Removal};
 use std::collections::HashSet;
 
 /// Deferred entries, indexed by the names and nodes that block later entries.
