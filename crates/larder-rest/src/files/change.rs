@@ -3,10 +3,11 @@
 use super::delta::{FileChange, OnConflict, Operation};
 use super::planned_change::PlannedChange;
 use super::{actor, trash};
+use crate::time;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_api::rules;
-use larder_core::{DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, existing};
+use larder_core::{DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing};
 use larder_drive::{
     Actor, CopyDepth, Destination, Drive, SeenNode, WriteTarget, is_within, retry_on_conflict,
 };
@@ -79,6 +80,7 @@ pub(super) struct Change<'a> {
     actor: &'a Actor,
     delta: &'a FileChange,
     content: Vec<u8>,
+    mtime: Option<Timestamp>,
 }
 
 /// The place of a new file or folder.
@@ -124,7 +126,12 @@ impl<'a> Change<'a> {
                 content.map_err(|_| Error::invalid("content: expected base64"))?
             }
         };
-        Ok(Self { writer, drive: &writer.entered.drive, actor, delta, content })
+        let mtime = match &delta.modified_at {
+            None => None,
+            Some(_) if !needs_content => return Err(Error::invalid("modified_at: only for add and update")),
+            Some(text) => Some(time::parse("modified_at", text)?),
+        };
+        Ok(Self { writer, drive: &writer.entered.drive, actor, delta, content, mtime })
     }
 
     /// Makes the change.
@@ -362,7 +369,7 @@ impl<'a> Change<'a> {
     /// Stores the content. The version is that of the file unless others have replaced it since.
     fn write(&self, status: u16, path: &DrivePath, at: Location, expect: Vec<Expect>) -> Result<MadeChange> {
         let (parent, name) = at.clone();
-        let target = WriteTarget { parent, name, expect, mtime: None, mode: FILE_MODE };
+        let target = WriteTarget { parent, name, expect, mtime: self.mtime, mode: FILE_MODE };
         let actor = owner(self.drive, self.actor)?;
         if let Some(id) = &self.delta.upload_id {
             let Writer { team, entered, by, .. } = self.writer;

@@ -68,6 +68,8 @@ pub(crate) struct FileChange {
     /// In place of `content`, an upload whose bytes have all arrived. It was started with `publish` set to
     /// false, and ends with this change.
     pub(super) upload_id: Option<String>,
+    /// The time of modification, for `add` and `update`. Without it, the time of the change.
+    pub(super) modified_at: Option<String>,
 }
 
 fn operation() -> ObjectBuilder {

@@ -47,6 +47,21 @@ fn each_change_of_a_batch_succeeds_or_fails_alone() {
 }
 
 #[test]
+fn a_file_gets_the_time_that_its_change_names() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let at = "2001-09-09T01:46:40.25Z";
+    let deltas = json!([
+        { "op": "add", "path": "x", "content": "", "modified_at": at },
+        { "op": "add", "path": "y", "content": "", "modified_at": "yesterday" },
+        { "op": "mkdir", "path": "z", "modified_at": at },
+    ]);
+    assert_eq!(statuses(&update(&world, &ann, &[], &deltas)), [201, 400, 400]);
+    let left = read(&world, &ann, "entries");
+    assert_eq!((names(&left), &left["items"][0]["modified_at"]), (vec!["x"], &json!(at)));
+}
+
+#[test]
 fn a_new_file_gives_way_replaces_or_gets_another_name() {
     let world = World::new();
     let ann = caller(&world, "ann");

@@ -2946,6 +2946,8 @@ export interface components {
              * @description Refuse the change if the file or folder has another version. Not for `add` and `mkdir`.
              */
             if_version?: number | null;
+            /** @description The time of modification, for `add` and `update`. Without it, the time of the change. */
+            modified_at?: string | null;
             /** @enum {string|null} */
             on_conflict?: "fail" | "replace" | "keep_both" | null;
             /** @enum {string} */
