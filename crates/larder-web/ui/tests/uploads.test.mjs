@@ -38,10 +38,17 @@ async function open(url = server.url) {
   page.setDefaultTimeout(60_000);
   page.on("dialog", (dialog) => dialog.accept());
   page.sent = [];
-  page.on("request", (request) => request.url().includes("/api/tus") && page.sent.push(request));
+  page.on("request", (request) => /\/api\/tus|\/changes$/.test(request.url()) && page.sent.push(request));
   await logIn(page, anna);
   await page.getByRole("button", { name: "Add", exact: true }).waitFor();
   return page;
+}
+
+/** Returns how many small files a page has sent: some requests have several. */
+function filesSent(page) {
+  const filesOf = (request) =>
+    request.url().endsWith("/changes") ? request.postDataJSON().deltas.length : 1;
+  return page.sent.reduce((sum, request) => sum + filesOf(request), 0);
 }
 
 /** Drops a file or folder onto the page, as a file manager does. */
@@ -150,6 +157,35 @@ test("a name that another client takes meanwhile is asked about", async () => {
   await page.close();
 });
 
+test("tiny files share requests, and one that is refused holds up no other", async () => {
+  const paths = Array.from({ length: 100 }, (_, at) => `tiny ${at}.txt`);
+  for (const path of paths) await write(`Tiny/${path}`, randomBytes(500));
+  await server.send("MKCOL", "/dav/home/Tiny");
+  await server.put("Tiny/tiny 50.txt", "theirs");
+  const page = await open();
+  await page.goto(`${server.url}/p/home/Tiny`);
+  // The first answer about each file is from before the other one was there.
+  const asked = new Set();
+  await page.route("**/entries/lookup", (route) => {
+    const some = route.request().postDataJSON().paths;
+    if (some.some((path) => asked.has(path))) return route.continue();
+    some.forEach((path) => asked.add(path));
+    return route.fulfill({ json: { items: some.map(() => null) } });
+  });
+  await page.getByRole("button", { name: "Add", exact: true }).click();
+  const choose = page.getByRole("menuitem", { name: "Add files" });
+  const [chooser] = await Promise.all([page.waitForEvent("filechooser"), choose.click()]);
+  await chooser.setFiles(paths.map((path) => join(folder, "Tiny", path)));
+  const question = page.getByRole("dialog", { name: "1 file exists already" });
+  await question.waitFor();
+  assert.equal(await (await server.send("GET", "/dav/home/Tiny/tiny%2050.txt")).text(), "theirs");
+  await page.keyboard.press("Enter");
+  await heading(page, "Added 100 files").waitFor();
+  await assertSame("Tiny");
+  assert.ok(page.sent.length < 25, `${page.sent.length} requests`);
+  await page.close();
+});
+
 test("a reload, an ended session and a lost connection interrupt no upload", async () => {
   await write("Film/film.mp4", randomBytes(largeBytes));
   const page = await open();
@@ -216,12 +252,12 @@ test("a session that ends during an upload opens no window of the browser", asyn
 });
 
 test("a folder that is dropped again after a crash sends only the rest", async () => {
-  const count = process.env.LONG ? 2000 : 200;
+  const count = process.env.LONG ? 2000 : 600;
   for (let at = 0; at < count; at++) await write(`Archive/${at % 40}/${at}.bin`, randomBytes(4000));
   const first = await open();
   await slowDown(first, 200_000);
   await drop(first, "Archive");
-  await first.waitForResponse(() => first.sent.length > count / 3);
+  await first.waitForResponse(() => filesSent(first) > count / 3);
   const debug = await first.context().newCDPSession(first);
   debug.send("Page.crash").catch(() => {});
   await first.waitForEvent("crash");
@@ -233,7 +269,7 @@ test("a folder that is dropped again after a crash sends only the rest", async (
   const page = await open();
   await drop(page, "Archive");
   await heading(page, /^Added/).waitFor();
-  assert.ok(page.sent.length <= count - arrived, `${page.sent.length} were sent after ${arrived}`);
+  assert.ok(filesSent(page) <= count - arrived, `${filesSent(page)} were sent after ${arrived}`);
   await assertSame("Archive");
   await page.close();
 });

@@ -8,6 +8,7 @@ import { Rows, type RowsView } from "../parts/rows";
 import { words } from "../words";
 import type { Folder, SortKey } from "./folder";
 import { Row, type RowList } from "./row";
+import { isElsewhere } from "./where";
 
 const texts = words({
   en: {
@@ -43,6 +44,7 @@ export function List(props: ListProps) {
   let rows: RowsView | undefined;
   const notePlace = keepPlace(props.folder, () => rows);
   const isAll = () => props.selection.picked().size === props.total && props.total > 0;
+  const hasPlaces = () => [...props.folder.pages().values()].some((page) => page.some(isElsewhere));
   const toggleAll = () => (isAll() ? props.selection.none() : void props.selection.all());
 
   return (
@@ -75,7 +77,14 @@ export function List(props: ListProps) {
         <Heading folder={props.folder} key="name">
           {texts().name}
         </Heading>
-        <span role="columnheader">{props.folder.address().at ? texts().compared : texts().where}</span>
+        <span role="columnheader">
+          <Show
+            when={props.folder.address().at}
+            fallback={<span classList={{ spoken: !hasPlaces() }}>{texts().where}</span>}
+          >
+            {texts().compared}
+          </Show>
+        </span>
         <Heading folder={props.folder} key="modified_at" isNumber>
           {texts().changed}
         </Heading>

@@ -27,6 +27,11 @@ export function holder({ residency, held_by }: Entry): string | undefined {
   return texts().on(device.name) + seen;
 }
 
+/** Returns true if `Where` has something to show. */
+export function isElsewhere(entry: Entry): boolean {
+  return Boolean(entry.on_devices?.length || holder(entry));
+}
+
 export function Where(props: { entry: Entry; isPast: boolean }) {
   return (
     <span class="where dim desk" role="gridcell">

@@ -52,7 +52,7 @@ export function Tabs() {
   return (
     <nav class="tabs phone" aria-label={texts().tabs}>
       <For each={before()}>{(tab) => <TabLink {...tab} />}</For>
-      <Show when={additions().length > 0}>
+      <Show when={additions().length > 0} fallback={<span />}>
         <button
           class="add"
           aria-label={texts().add}

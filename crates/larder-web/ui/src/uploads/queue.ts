@@ -15,6 +15,7 @@ import { forget, leftFiles, remember, type LeftFiles } from "./left";
 import { patiently } from "./patience";
 import { connectionsFor, send, type SentFile } from "./send";
 import { speedOf } from "./speed";
+import { goTogether, sendTogether, togetherMax } from "./together";
 
 /** A browser opens 6 connections to a server. One is for what the page shows meanwhile. */
 const connectionsMax = 5;
@@ -44,6 +45,8 @@ interface Batch {
 interface QueuedFile extends SentFile {
   batch: Batch;
   bytes: number;
+  /** True after it has failed together with others. The answer to a request of its own has the reason. */
+  isAlone?: boolean;
 }
 
 /** A file whose name is taken by another one. */
@@ -76,6 +79,7 @@ export interface RefusedFile {
 
 const small: QueuedFile[] = [];
 const large: QueuedFile[] = [];
+/** The files on their way. Those of one request share a controller. */
 const sending = new Map<QueuedFile, AbortController>();
 const batches = new Set<Batch>();
 const speed = speedOf();
@@ -267,20 +271,43 @@ function queue(batch: Batch, path: string, file: File, replaces: number) {
   totals.bytes += file.size;
   const queued = { batch, project: batch.target.project, path, file, replaces, bytes: 0 };
   (connectionsFor(file) > 1 ? large : small).push(queued);
-  next();
+  // Later, so that files that are found together can go together.
+  queueMicrotask(next);
 }
 
 /** Starts as many files as there are connections: one large one, and small ones beside it. */
 function next() {
   for (;;) {
-    const all = [...sending.keys()].map(({ file }) => connectionsFor(file));
+    const all = [...new Map([...sending].map(([{ file }, stop]) => [stop, connectionsFor(file)])).values()];
     const free = connectionsMax - all.reduce((sum, used) => sum + used, 0);
     const from = large.length > 0 && !all.some((used) => used > 1) ? large : small;
     const file = from[0];
     if (!file || isPaused() || free < connectionsFor(file.file)) return refresh();
-    from.shift();
-    void start(file);
+    const apart = from.findIndex(
+      (other, at) => at === togetherMax || other.isAlone || !goTogether(file, other),
+    );
+    const count = apart < 0 ? from.length : apart;
+    void (count > 1 ? startTogether(from.splice(0, count)) : start(from.shift()!));
   }
+}
+
+async function startTogether(files: QueuedFile[]) {
+  const stop = new AbortController();
+  files.forEach((file) => sending.set(file, stop));
+  const added = await sendTogether(files, stop.signal).catch((): boolean[] => []);
+  for (const [at, file] of files.entries()) {
+    sending.delete(file);
+    if (added[at]) arrived(file);
+    else small.unshift({ ...file, isAlone: !stop.signal.aborted });
+  }
+  next();
+}
+
+function arrived(file: QueuedFile) {
+  totals.doneBytes += file.file.size;
+  totals.added += 1;
+  end(file.batch);
+  refreshPages();
 }
 
 async function start(file: QueuedFile) {
@@ -291,10 +318,7 @@ async function start(file: QueuedFile) {
       file.bytes = bytes;
       refresh();
     });
-    totals.doneBytes += file.file.size;
-    totals.added += 1;
-    end(file.batch);
-    refreshPages();
+    arrived(file);
   } catch (error) {
     totals.bytes -= file.file.size;
     const isTaken = error instanceof Problem && error.kind === "conflict";
