@@ -12,6 +12,11 @@ pub fn rfc3339(at: Timestamp) -> String {
     second.map_or_else(|_| format!("@{}", at.secs()), |second| second.to_string())
 }
 
+/// Does the same to the nanosecond.
+pub fn exact(at: Timestamp) -> String {
+    jiff::Timestamp::from_nanosecond(at.0.into()).expect("it holds 64 bits of nanoseconds").to_string()
+}
+
 /// Converts an RFC 3339 time to the local time zone. Returns other text unchanged.
 pub fn local(text: &str) -> String {
     match text.parse::<jiff::Timestamp>() {

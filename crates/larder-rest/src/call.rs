@@ -112,15 +112,7 @@ impl ApiCall {
     /// # Errors
     /// 400 if it is not a JSON object, lacks a field, or has one that the endpoint refuses.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        let text = match self.body.trim_ascii() {
-            b"" | b"null" => b"{}",
-            text => text,
-        };
-        // A structure could also be read from an array of its fields.
-        if text.first() != Some(&b'{') {
-            return Err(Failure::invalid("body", "expected an object"));
-        }
-        serde_json::from_slice(&whole_numbers(text)).map_err(|error| Failure::invalid("body", error))
+        json(&self.body)
     }
 
     /// Returns the identity of the request, if it has an Idempotency-Key. A repetition must have the same
@@ -139,6 +131,19 @@ impl ApiCall {
         let name = RequestName { user, method, path: self.uri.path(), key };
         Ok(Some(RepeatableRequest::new(name, content)))
     }
+}
+
+/// Returns a body as a value: see [`ApiCall::json`].
+pub(crate) fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    let text = match body.trim_ascii() {
+        b"" | b"null" => b"{}",
+        text => text,
+    };
+    // A structure could also be read from an array of its fields.
+    if text.first() != Some(&b'{') {
+        return Err(Failure::invalid("body", "expected an object"));
+    }
+    serde_json::from_slice(&whole_numbers(text)).map_err(|error| Failure::invalid("body", error))
 }
 
 /// Returns JSON text in which whole numbers have no fraction. Languages without integers write `5.0` for 5.

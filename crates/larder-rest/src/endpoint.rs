@@ -2,6 +2,7 @@
 
 use crate::access::Access;
 use crate::call::ApiCall;
+use crate::files::drive_call::DriveCall;
 use crate::parameters::Parameter;
 use crate::reply::Outcome;
 use crate::streamed::{PendingAnswer, StreamedCall};
@@ -87,6 +88,8 @@ pub(crate) struct Endpoint {
     /// Memory that it needs besides a few KiB, in bytes.
     pub(crate) memory_bytes: usize,
     pub(crate) run: Handler,
+    /// The part of its handler that needs nothing but a drive, if there is one.
+    pub(crate) on_drive: Option<fn(&DriveCall<'_>) -> Outcome>,
 }
 
 impl Endpoint {
@@ -127,6 +130,7 @@ impl Endpoint {
             is_deprecated: false,
             memory_bytes: 0,
             run,
+            on_drive: None,
         }
     }
 
@@ -233,6 +237,11 @@ impl Endpoint {
     /// Says that it can take so long that clients may prefer a job: see [`super::jobs`].
     pub(crate) const fn as_job(self) -> Self {
         Self { may_take_long: true, ..self }
+    }
+
+    /// Says that commands can call it on a drive without a server, and which part of its handler runs then.
+    pub(crate) const fn on_drive(self, run: fn(&DriveCall<'_>) -> Outcome) -> Self {
+        Self { on_drive: Some(run), ..self }
     }
 
     /// Returns true if the endpoint accepts an Idempotency-Key, as all do that create something.

@@ -51,6 +51,7 @@ mod words;
 
 pub use call::REPLACES;
 pub use files::archives::ChosenFiles;
+pub use files::drive_call::MountUser;
 pub use files::past::requested_state;
 pub use lookup::{carries_files, has, takes_password};
 pub use people::identities::PROVIDER_LOG_IN;
@@ -64,14 +65,16 @@ use access::Access;
 use bytes::Bytes;
 use call::{ApiCall, EarlierSecrets};
 use endpoint::{Endpoint, Handler, Returns};
+use files::drive_call::{self, DriveCall};
 use futures_util::future::BoxFuture;
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderValue};
 use http::{Method, Request, Response, Uri, request};
 use http_body::Body as _;
 use larder_api::{Api, AuthError, Body, Failure, Incoming, Query, SessionCookie, UnknownClient, answer};
 use larder_core::Error;
+use larder_drive::{Actor, Drive};
 use larder_gate::Coding;
-use larder_team::{Caller, Team};
+use larder_team::{Caller, ProjectAction, Team};
 use lookup::EndpointMatch;
 use reply::{Outcome, Reply};
 use serde::{Deserialize, Serialize};
@@ -277,10 +280,8 @@ impl RestCall {
     /// The error kinds for the statuses that the same request gets over HTTP; `Unsupported` if its body has
     /// to be read while it arrives.
     pub fn run(&self, team: &Arc<Team>, by: Caller) -> larder_core::Result<Value> {
-        let uri = self.path.parse::<Uri>();
-        let uri = uri.map_err(|error| Error::invalid("invalid path").with_source(error))?;
+        let (uri, body) = self.encoded()?;
         let EndpointMatch { endpoint, params } = lookup::find(&self.method, uri.path())?;
-        let body = self.body.as_ref().map_or_else(Vec::new, |body| body.to_string().into_bytes());
         let team = team.clone();
         let call = ApiCall {
             team,
@@ -298,6 +299,35 @@ impl RestCall {
             Handler::Whole(run) => run(&call)?.value(),
             Handler::Streamed(_) => Err(Error::unsupported("this call needs an HTTP connection")),
         }
+    }
+
+    /// Does the same on `drive`, whichever project the call names. `actor` owns the drive. With `mount_user`,
+    /// it does only what this user may do.
+    ///
+    /// # Errors
+    /// `Unsupported` if the call needs more than a drive.
+    pub fn run_on(
+        &self,
+        drive: &Drive,
+        actor: Actor,
+        mount_user: Option<MountUser<'_>>,
+    ) -> larder_core::Result<Value> {
+        let (uri, body) = self.encoded()?;
+        let endpoint = lookup::find(&self.method, uri.path())?.endpoint;
+        let run = endpoint.on_drive.ok_or_else(|| Error::unsupported("this call needs a server"))?;
+        let is_for_editors =
+            matches!(endpoint.access, Access::Project(ProjectAction::Read | ProjectAction::Write));
+        if mount_user.is_some() && !is_for_editors {
+            return Err(drive_call::refusal("only the owner of the drive may do that"));
+        }
+        run(&DriveCall { uri: &uri, body: &body, drive, actor, member: None, mount_user })?.value()
+    }
+
+    /// Returns the URL and the body, as they would arrive over HTTP.
+    fn encoded(&self) -> larder_core::Result<(Uri, Vec<u8>)> {
+        let uri =
+            self.path.parse::<Uri>().map_err(|error| Error::invalid("invalid path").with_source(error))?;
+        Ok((uri, self.body.as_ref().map_or_else(Vec::new, |body| body.to_string().into_bytes())))
     }
 
     /// Returns true if a server may want the password of the user: the token of a device is not enough.

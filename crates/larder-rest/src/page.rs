@@ -4,10 +4,11 @@
 use crate::call::ApiCall;
 use crate::parameters::{Parameter, ParameterFormat};
 use crate::reply::{Outcome, Reply};
-use larder_api::{BODY_BYTES, Failure};
-use larder_core::{Error, Result, Timestamp, stop};
+use http::Uri;
+use larder_api::{BODY_BYTES, Failure, Query};
+use larder_core::{Error, Result, Timestamp, hex, stop};
 use larder_store::catalog::RecordCursor;
-use larder_team::RecordPage;
+use larder_team::{RecordPage, Team};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -44,7 +45,8 @@ pub(crate) fn wrong_cursor() -> Error {
 
 /// The requested page of a list.
 pub(crate) struct Section<'a> {
-    call: &'a ApiCall,
+    /// Seals its cursors. Commands about a drive on their own machine get them as they are.
+    team: Option<&'a Team>,
     /// The user and the list for which its cursors are valid.
     context: String,
     after: Option<RecordCursor>,
@@ -60,18 +62,26 @@ impl<'a> Section<'a> {
     /// # Errors
     /// 400 for a limit out of bounds, and for a cursor of another list.
     pub(crate) fn from_call(call: &'a ApiCall, filter: &str) -> Result<Self, Failure> {
-        let query = call.query()?;
+        Self::new(Some(&call.team), &call.by()?.user, &call.uri, filter)
+    }
+
+    /// Does the same for a request of `user` for `uri`.
+    pub(crate) fn new(team: Option<&'a Team>, user: &str, uri: &Uri, filter: &str) -> Result<Self, Failure> {
+        let query = Query::from_uri(uri)?;
         let limit = query.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
         // Neither a name nor a path contains a line feed.
-        let context = format!("{}\n{}\n{filter}", call.by()?.user, call.uri.path());
+        let context = format!("{user}\n{}\n{filter}", uri.path());
         let after = match query.filled("cursor")? {
             None => None,
             Some(text) => {
-                let cursor = call.team.sealer()?.open(&context, &text);
+                let cursor = match team {
+                    Some(team) => team.sealer()?.open(&context, &text),
+                    None => hex::bytes(&text),
+                };
                 Some(RecordCursor(cursor.ok_or_else(wrong_cursor)?))
             }
         };
-        Ok(Self { call, context, after, limit, reads: READS_MAX })
+        Ok(Self { team, context, after, limit, reads: READS_MAX })
     }
 
     /// Returns the place after which the page begins; `None` for the first one.
@@ -86,7 +96,10 @@ impl<'a> Section<'a> {
 
     /// Returns the `next_cursor` for the place where the next page begins.
     pub(crate) fn sealed(&self, next: Option<&[u8]>) -> Result<Option<String>> {
-        next.map(|next| Ok(self.call.team.sealer()?.seal(&self.context, next))).transpose()
+        Ok(match (next, self.team) {
+            (Some(next), Some(team)) => Some(team.sealer()?.seal(&self.context, next)),
+            _ => next.map(hex::digits),
+        })
     }
 
     /// Limits the page to fewer entries, because each of them is long.

@@ -4,7 +4,7 @@
 //! Every label and cell is escaped, because names of files may contain control sequences of a terminal.
 
 use super::escape;
-use larder_core::{ByteSize, Error, Result};
+use larder_core::{ByteSize, DrivePath, Error, Result};
 use std::fmt::{self, Display};
 use std::io::{ErrorKind, Write};
 
@@ -75,6 +75,11 @@ impl<const N: usize> Display for Table<N> {
             writeln!(f, "{}", cells.join("  ").trim_end())
         })
     }
+}
+
+/// Formats a path of the REST API from the top of its project.
+pub fn path(text: &str) -> String {
+    DrivePath::from_text(text).map_or_else(|_| text.to_owned(), |path| path.to_string())
 }
 
 /// Formats a size with its binary unit.

@@ -158,7 +158,7 @@ pub fn check_outside(dir: &Path) -> Result<()> {
 ///
 /// # Errors
 /// `Invalid` if it is in another drive; errors from [`DriveTarget::resolve`].
-pub fn path_beside(argument: &Path, other: &Path) -> Result<Vec<u8>> {
+pub fn path_beside(argument: &Path, other: &Path) -> Result<DrivePath> {
     let here = DriveTarget::find(argument)?;
     let there = DriveTarget::find(other)?;
     if here.source != there.source {
@@ -166,7 +166,7 @@ pub fn path_beside(argument: &Path, other: &Path) -> Result<Vec<u8>> {
         let example = argument.with_file_name(other.file_name().unwrap_or_default());
         return Err(Error::invalid(what).advise(format!("name a path such as {}", example.display())));
     }
-    Ok(there.bytes())
+    Ok(there.path)
 }
 
 /// Returns the data directory of the mount that holds `path`, and the path in its drive.

@@ -3,7 +3,7 @@
 
 use super::handlers::Operator;
 use super::handover::{self, Handover};
-use super::protocol::{ControlReply, ControlRequest, encoded, kind_named};
+use super::protocol::{ControlReply, ControlRequest, UNKNOWN_COMMAND, encoded, kind_named};
 use super::server::{self, socket_path};
 use crate::clock::tick;
 use crate::config::StoreSettings;
@@ -12,6 +12,7 @@ use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_fuse::COMMAND;
+use larder_rest::RestCall;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
@@ -40,6 +41,8 @@ const STOP_CHECK: Duration = Duration::from_secs(1);
 const XATTR_MAX_BYTES: usize = 64 << 10;
 /// Advice for users who may not open the data directory.
 const AS_OWNER: &str = "run this with `sudo`";
+/// Advice if the process that has the drive open is of another release.
+const START_AGAIN: &str = "start the server or the mount again, so that it runs this version";
 
 /// Runs `request`, in the process that has the drive open or in this one.
 ///
@@ -52,13 +55,8 @@ pub fn ask(
 ) -> Result<Value> {
     let started = tick();
     loop {
-        match connect(settings) {
-            Ok(Some(stream)) => return talk(settings, stream, &request, progress),
-            Ok(None) => {}
-            Err(error) if error.kind() == ErrorKind::Denied => {
-                return ask_in_mount(settings, &request).unwrap_or(Err(error));
-            }
-            Err(error) => return Err(error),
+        if let Some(stream) = connect(settings)? {
+            return talk(settings, stream, &request, progress);
         }
         match OpenDrive::existing(settings) {
             Err(error) if error.kind() == ErrorKind::Conflict && tick().since(started) < CHANGE_WAIT => {
@@ -96,14 +94,24 @@ pub fn decoded<T: DeserializeOwned>(answer: &Value) -> Result<T> {
 fn unknown_answer(error: serde_json::Error) -> Error {
     Error::unavailable("unknown answer: the server runs another version of larder")
         .with_source(error)
-        .advise("start the server or the mount again, so that it runs this version")
+        .advise(START_AGAIN)
 }
 
-/// Runs `request` about versions or deleted files through a mount of the drive, for a user who may not open
-/// the data directory. Returns `None` for other requests, and if there is no mount.
-fn ask_in_mount(settings: &StoreSettings, request: &ControlRequest) -> Option<Result<Value>> {
-    use ControlRequest::{Deleted, Restore, Versions};
-    let (Versions { path } | Deleted { path, .. } | Restore { path, .. }) = request else { return None };
+/// Makes a call about the history of `path`, as [`ask`] does. For a user who may not open the data directory,
+/// it goes through a mount of the drive.
+pub fn ask_history(settings: &StoreSettings, path: &[u8], call: RestCall) -> Result<Value> {
+    let request = ControlRequest::RestOnDrive { call };
+    match connect(settings) {
+        Ok(Some(stream)) => talk(settings, stream, &request, &|_| {}),
+        Err(error) if error.kind() == ErrorKind::Denied => {
+            ask_in_mount(settings, path, &request).unwrap_or(Err(error))
+        }
+        _ => ask(settings, request, &|_| {}),
+    }
+}
+
+/// Runs `request` about `path` through a mount of the drive. Returns `None` if there is none.
+fn ask_in_mount(settings: &StoreSettings, path: &[u8], request: &ControlRequest) -> Option<Result<Value>> {
     let mount = mount_table::list().ok()?.into_iter().rfind(|mount| mount.source == settings.data)?;
     let place = mount.dir.join(OsStr::from_bytes(path));
     // The file or folder, or else the nearest folder above it: the user must be allowed to write there.
@@ -333,6 +341,7 @@ fn answer(
             ControlReply::Event(_) => return Ok(Value::Null),
             ControlReply::Done(value) => return Ok(value),
             ControlReply::Failed { kind, what, hint } => {
+                let hint = what.starts_with(UNKNOWN_COMMAND).then(|| START_AGAIN.to_owned()).or(hint);
                 let error = Error::new(kind_named(&kind), what);
                 return Err(match hint {
                     Some(hint) => error.advise(hint),
@@ -367,6 +376,13 @@ mod tests {
         let answer = ask_lasting(&settings, &ControlRequest::Metrics).expect("no server is left");
         assert!(answer.is_none());
         dying.join().expect("the server ended");
+    }
+
+    #[test]
+    fn a_process_of_an_earlier_release_is_to_start_again() {
+        let refusal = r#"{"failed":{"kind":"invalid","what":"unknown command: unknown variant"}}"#;
+        let error = answer(refusal.as_bytes(), &|_| {}, &mut |_| true).expect_err("it is refused");
+        assert_eq!(error.hint(), Some(START_AGAIN));
     }
 
     #[test]

@@ -6,7 +6,8 @@ use super::fetches::FetchOptions;
 use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, Unsent, encoded};
 use super::rules::{RulesAnswer, RulesEditor};
 use super::store::{self, GcAnswer, RebuildAnswer, ScrubAnswer};
-use super::{conflicts, fetches, history, residency};
+use super::{conflicts, fetches, residency};
+use crate::actor;
 use crate::config::options::MountPolicy;
 use crate::drive::mounts::Mounts;
 use crate::drive::open_drive::OpenDrive;
@@ -126,13 +127,6 @@ impl Operator {
             ControlRequest::WhyFetched { path } => encoded(fetches::causes(drive, &DrivePath::parse(path)?)),
             ControlRequest::Why { path } => encoded(residency::why(opened, &DrivePath::parse(path)?)),
             ControlRequest::Free { path } => encoded(residency::free(opened, &DrivePath::parse(path)?)),
-            ControlRequest::Unlock { path } => encoded(self.unlock(&DrivePath::parse(path)?)),
-            ControlRequest::Versions { .. }
-            | ControlRequest::Restore { .. }
-            | ControlRequest::Deleted { .. } => history::execute(drive, request, &|_| true),
-            ControlRequest::Purge { path } => {
-                encoded(history::purge(opened, path.map(DrivePath::parse).transpose()?.as_ref()))
-            }
             ControlRequest::Metrics => encoded(self.metrics()),
             ControlRequest::Settings => encoded(Ok(self.daemon.as_ref().map(|daemon| &daemon.settings))),
             ControlRequest::Limit { who, limits, link } => encoded(self.limit(who, &limits, link)),
@@ -143,12 +137,16 @@ impl Operator {
             ControlRequest::Umount { dir } => encoded(self.unmount(dir)),
             ControlRequest::Store(request) => self.maintain(request, progress),
             ControlRequest::Rest { call, user } => self.call(&call, user),
+            ControlRequest::RestOnDrive { call } => call.run_on(drive, actor::server(), None),
         }
     }
 
     fn maintain(&self, request: StoreRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
         let jobs = &self.opened.maintenance;
         match request {
+            StoreRequest::Purge { path } => {
+                encoded(store::purge(&self.opened, path.map(DrivePath::parse).transpose()?.as_ref()))
+            }
             StoreRequest::Gc { accept_clock } => {
                 encoded(self.opened.collect(accept_clock, progress).map(GcAnswer::from))
             }

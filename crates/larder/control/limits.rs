@@ -147,7 +147,7 @@ impl Operator {
             Some(LimitedAccount::User(object) | LimitedAccount::Device(object)) => object.as_str(),
             Some(LimitedAccount::File(_) | LimitedAccount::Fetch(_)) | None => SERVER,
         };
-        Ok(self.team()?.audit().noted(&Caller::operator(""), "limits-changed", object))
+        Ok(self.opened().team()?.audit().noted(&Caller::operator(""), "limits-changed", object))
     }
 
     /// Rejects users and devices that do not exist: their limits would apply to a later one with the same
@@ -157,7 +157,7 @@ impl Operator {
             let what = "the server limits users and devices: run `larder limit` there, without a mount";
             return Err(Error::invalid(what));
         }
-        let team = self.team()?;
+        let team = self.opened().team()?;
         if limit_table::exists(&team, who)? {
             return Ok(());
         }
@@ -175,7 +175,7 @@ impl Operator {
             // A device has limits for files only.
             return Ok(());
         }
-        let team = self.team()?;
+        let team = self.opened().team()?;
         match self.limiter() {
             Some(limiter) => limiter.forget_gone(&team),
             None => {

@@ -2,9 +2,10 @@
 //!
 //! - `protocol` defines requests and replies; `client` sends a request, and `server` answers it.
 //! - `json_path` writes paths of this machine into both.
-//! - `handlers` executes requests. Each subject has a module with its answers: `status`, `conflicts`,
-//!   `fetches`, `history` with `page`, `limits`, `manifest`, `residency` (`larder free` and `admin why`),
-//!   `rules` and `store`. `rest` passes calls about people and projects to the REST API.
+//! - `rest` passes what is about a drive, its projects and its people to the handlers of the REST API.
+//! - `handlers` executes what belongs to the process. Each subject has a module with its answers: `status`,
+//!   `conflicts`, `fetches`, `limits`, `manifest`, `residency` (`larder free` and `admin why`), `rules` and
+//!   `store`.
 //! - `events` streams the events of a drive.
 //! - `publication` finds the processes that publish local folders.
 //! - `handover` passes a mount that root made to a server that may not mount.
@@ -15,11 +16,9 @@ pub mod events;
 pub mod fetches;
 pub mod handlers;
 pub mod handover;
-pub mod history;
 pub mod json_path;
 pub mod limits;
 pub mod manifest;
-pub mod page;
 pub mod protocol;
 pub mod publication;
 pub mod residency;

@@ -19,6 +19,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::PathBuf;
 
+/// The start of the error for a request that a process does not know, in all releases.
+pub const UNKNOWN_COMMAND: &str = "unknown command";
+
 /// A command for the process that has the drive open. `path` is a path in the drive, and `dir` a mount point.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "kebab-case")]
@@ -85,31 +88,6 @@ pub enum ControlRequest {
     Why { path: Vec<u8> },
     /// Remove the local copy of a path.
     Free { path: Vec<u8> },
-    /// End the locks that prevent changes to a path.
-    Unlock { path: Vec<u8> },
-    /// List the versions of a path.
-    Versions { path: Vec<u8> },
-    /// Restore a version of a path, or a deleted path.
-    Restore {
-        path: Vec<u8>,
-        /// Number of the version.
-        version: Option<u64>,
-        /// Point in time, instead of a version; nanoseconds since 1970.
-        at_ns: Option<i64>,
-        /// Path in the drive to restore to, if not `path`.
-        #[serde(default)]
-        to: Option<Vec<u8>>,
-    },
-    /// List the entries that were deleted from a folder.
-    Deleted {
-        path: Vec<u8>,
-        /// Cursor from the previous page.
-        after: Option<String>,
-        /// Maximum number of entries.
-        limit: usize,
-    },
-    /// Delete for good what was deleted at or below a path, or in all projects without one.
-    Purge { path: Option<Vec<u8>> },
     /// Show or change limits.
     Limit {
         /// The user or device that the limits apply to; `None` means the whole server or mount.
@@ -148,6 +126,8 @@ pub enum ControlRequest {
         /// The user on whose behalf it is made; empty for none.
         user: String,
     },
+    /// Make a call of the REST API that needs nothing but the open drive, which may be a mirror.
+    RestOnDrive { call: RestCall },
     /// Maintain the store.
     #[serde(untagged)]
     Store(StoreRequest),
@@ -157,6 +137,8 @@ pub enum ControlRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "kebab-case")]
 pub enum StoreRequest {
+    /// Delete for good what was deleted at or below a path, or in all projects without one.
+    Purge { path: Option<Vec<u8>> },
     /// Purge old history and collect garbage.
     Gc {
         /// Trust the clock even if it is far ahead.
@@ -261,6 +243,14 @@ impl ControlReply {
             },
         }
     }
+}
+
+/// Reads a request.
+pub fn request_in(line: &[u8]) -> Result<ControlRequest> {
+    serde_json::from_slice(line).map_err(|error| {
+        Error::invalid(format!("{UNKNOWN_COMMAND}: the server runs another version of larder"))
+            .with_source(error)
+    })
 }
 
 /// Encodes an answer for [`ControlReply::Done`].

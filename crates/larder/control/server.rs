@@ -145,13 +145,9 @@ async fn answer(stream: UnixStream, state: CommandState) -> std::io::Result<()> 
         let error = Error::denied(format!("user {user} may not run this command"));
         return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await;
     }
-    let request: ControlRequest = match serde_json::from_slice(&line) {
+    let request = match protocol::request_in(&line) {
         Ok(request) => request,
-        Err(e) => {
-            let error =
-                Error::invalid("unknown command: the server runs another version of larder").with_source(e);
-            return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await;
-        }
+        Err(error) => return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await,
     };
     let span = tracing::debug_span!("command", op = logged(&line).op, path = logged(&line).path(), user, pid);
     if let ControlRequest::Events { path } = request {

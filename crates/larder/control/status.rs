@@ -1,15 +1,14 @@
-//! The answers to `status`, `push` and `unlock`. A new field needs a default, because the command and the
-//! process that answers may be of different releases.
+//! The answers to `status` and `push`. A new field needs a default, because the command and the process that
+//! answers may be of different releases.
 
 use super::fetches::{self, Transfers};
 use super::handlers::Operator;
-use super::history::NodeAnswer;
 use super::json_path;
 use super::limits::LimitsAnswer;
 use crate::clock::tick;
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
-use larder_core::{DrivePath, Error, ErrorKind, NodeId, Result, Timestamp};
+use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, Result, Timestamp};
 use larder_drive::{LocalState, SeenBy};
 use larder_policy::transfer::percent_of;
 use larder_sync::PublishStatus;
@@ -195,15 +194,45 @@ pub struct LockAnswer {
     pub until: String,
 }
 
-/// A lock that was ended.
+/// The attributes of a file or folder.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct BrokenLock {
-    /// The user who held the lock.
-    pub user: String,
-    /// When it would have expired.
-    pub until: String,
-    pub path: String,
+pub struct NodeAnswer {
+    pub id: u64,
+    /// The type of the node, in the words that users read.
+    pub kind: String,
+    pub size_bytes: u64,
+    /// Its mode in octal digits.
+    pub mode: String,
+    /// When its content changed.
+    pub modified: String,
+    /// When anything of it changed.
+    pub changed: String,
+}
+
+impl NodeAnswer {
+    fn from_node(node: &Node) -> Self {
+        Self {
+            id: node.id.0,
+            kind: kind(node.kind).to_owned(),
+            size_bytes: node.size_bytes(),
+            mode: format!("{:04o}", node.mode),
+            modified: rfc3339(node.mtime),
+            changed: rfc3339(node.ctime),
+        }
+    }
+}
+
+fn kind(kind: NodeKind) -> &'static str {
+    match kind {
+        NodeKind::File => "file",
+        NodeKind::Folder => "folder",
+        NodeKind::Symlink => "symlink",
+        NodeKind::CharDevice => "character device",
+        NodeKind::BlockDevice => "block device",
+        NodeKind::Fifo => "fifo",
+        NodeKind::Socket => "socket",
+    }
 }
 
 impl Operator {
@@ -349,29 +378,6 @@ impl Operator {
         let mut found = unsaved.filter(|(id, _)| self.drive().path_of(*id).is_ok_and(|at| at == *path));
         let Some((_, why)) = found.next() else { return Err(missing) };
         Ok(PathStatus::Unsaved { path: path.to_string(), state: NOT_STORED.to_owned(), why })
-    }
-
-    /// Ends the locks that prevent changes to a path.
-    ///
-    /// # Errors
-    /// `Invalid` for a mirror, whose server has the locks; errors of the index.
-    pub fn unlock(&self, path: &DrivePath) -> Result<Vec<BrokenLock>> {
-        if self.opened().sync().is_some() {
-            let what = "the server keeps the locks of its project: run `larder admin unlock` there";
-            return Err(Error::invalid(what));
-        }
-        let drive = self.drive();
-        let node = self.drive().resolve(path)?;
-        let broken = drive.locks().break_locks(node.id)?.into_iter();
-        // The file may have other names.
-        let other = |root| if root == node.id { None } else { drive.path_of(root).ok() };
-        Ok(broken
-            .map(|lock| BrokenLock {
-                path: other(lock.root).as_ref().unwrap_or(path).to_string(),
-                until: rfc3339(lock.expires),
-                user: lock.user,
-            })
-            .collect())
     }
 }
 

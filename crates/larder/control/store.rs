@@ -1,9 +1,10 @@
-//! The answers to `gc`, `scrub`, `rebuild` and `stats`. `handlers` starts the jobs, and
+//! The answers to `gc`, `scrub`, `rebuild`, `stats` and `deleted --purge`. `handlers` starts the jobs, and
 //! `larder_drive::maintenance` carries them out.
 
+use crate::actor;
 use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
-use larder_core::{Error, ProjectNumber, Result};
+use larder_core::{DrivePath, Error, ProjectNumber, Result};
 use larder_drive::maintenance::{
     Correction, DamagedFile, GcReport, Maintenance, Rebuilt, SCRUB_RATE, ScrubReport,
 };
@@ -203,6 +204,24 @@ fn corrected(recounted: Correction) -> Option<Recounted> {
 /// `Invalid` for anything else.
 pub fn scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
     text.map_or(Ok(Some(SCRUB_RATE)), Rate::parse_limit)
+}
+
+/// Deletes for good what was deleted at or below `path`, or in all projects without one. Returns how many
+/// files and folders that were, without those in deleted folders.
+///
+/// # Errors
+/// `NotFound` if nothing was deleted there; `Invalid` on a device; errors of the store.
+pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
+    if opened.sync().is_some() {
+        let what = "this is a mount of a server's project";
+        return Err(Error::invalid(what).advise("run this on the machine of the server"));
+    }
+    let Some(path) = path else { return opened.team()?.drives().purge_deleted(&actor::server()) };
+    match opened.drive.history().purge_deleted_in(&actor::server(), path)? {
+        0 => Err(Error::not_found(format!("nothing was deleted at {path}"))
+            .advise("`larder deleted FOLDER` lists what was deleted there")),
+        count => Ok(count),
+    }
 }
 
 /// Returns storage statistics.

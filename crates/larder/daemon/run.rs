@@ -11,7 +11,7 @@ use crate::config::server::ServerSettings;
 use crate::config::shown::shown;
 use crate::control::handlers::{DaemonParts, Operator};
 use crate::control::protocol::Unsent;
-use crate::control::{client, history, server};
+use crate::control::{client, rest, server};
 use crate::drive::mounts::{Mounts, make_mount_point, mount_again, warn_of_abandoned};
 use crate::drive::open_drive::OpenDrive;
 use crate::metrics::Metrics;
@@ -107,7 +107,7 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
         ready.fingerprint = tls.as_ref().map(Tls::fingerprint);
     }
     let tls = tls.map(Arc::new);
-    let mounts = Mounts::new(history::answer_in);
+    let mounts = Mounts::new(rest::answer_in);
     let requests = mounts.requests().clone();
     let metrics = Metrics { opened: opened.clone(), mounts: requests, http: None, tls: tls.clone() };
     let (http_server, metrics) = match plan.http.as_ref().zip(socket) {

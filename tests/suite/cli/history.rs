@@ -11,14 +11,10 @@ fn versions_and_deleted_files_come_back() {
         client.ok("PUT", "/dav/home/note.txt", &[], text.as_bytes());
     }
     let versions = place.json(&["versions", "/note.txt"], 60);
-    let sizes: Vec<u64> = versions
-        .as_array()
-        .expect("there is a list")
-        .iter()
-        .filter_map(|v| v["size_bytes"].as_u64())
-        .collect();
+    let sizes: Vec<u64> =
+        versions.as_array().expect("there is a list").iter().filter_map(|v| v["size"].as_u64()).collect();
     assert_eq!(sizes, [3, 3, 5]);
-    assert_eq!(versions[2]["current"], true);
+    assert_eq!(versions[2].get("until"), Some(&serde_json::Value::Null), "it is the present one");
 
     place.run(&["restore", "/note.txt", "--version", "1"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/home/note.txt", &[], b"").text(), "one");
@@ -116,7 +112,7 @@ fn versions_of_a_path_are_found_after_its_folder_was_replaced() {
     let versions = place.json(&["versions", "d/a"], 60);
     let now_at = |version: &serde_json::Value| version["now_at"].as_str().map(str::to_owned);
     let found: Vec<_> = versions.as_array().expect("there is a list").iter().filter_map(now_at).collect();
-    assert!(found.contains(&"/e2/a".to_owned()), "{versions}");
+    assert!(found.contains(&"e2/a".to_owned()), "{versions}");
     assert!(place.run(&["versions", "d/a"], 60).ok().stdout.contains("/e2/a"));
 }
 
@@ -178,6 +174,6 @@ fn a_path_may_begin_with_its_project() {
     // Earlier versions took a path without a project for one in `home`.
     client.ok("PUT", "/dav/home/film.mkv", &[], b"film");
     let versions = place.json(&["versions", "film.mkv"], 60);
-    assert_eq!(versions[0]["size_bytes"], 4, "{versions}");
+    assert_eq!(versions[0]["size"], 4, "{versions}");
     assert!(server.stop().success());
 }

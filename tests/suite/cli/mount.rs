@@ -22,7 +22,7 @@ fn paths_in_a_mount_are_found_and_mounts_come_and_go() {
     }
     let shown = file.display().to_string();
     let read = || std::fs::read_to_string(&file).expect("read through the mount");
-    assert_eq!(place.json(&["versions", &shown], 60)[0]["size_bytes"], 5);
+    assert_eq!(place.json(&["versions", &shown], 60)[0]["size"], 5);
     place.run(&["restore", &shown, "--version", "1"], 60).ok();
     assert_eq!(read(), "first");
     // Commands about projects find the project of the mount.

@@ -3,11 +3,12 @@
 //! An entry is about one name or one node, so a rename has two entries, and a new file with attributes
 //! several. An event describes the present state, so clients can apply it twice or late.
 
-use crate::values::author::ChangeAuthor;
-use crate::values::entry::{FileDescriber, FileEntry};
+use crate::values::author::change_author;
+use crate::values::entry::FileDescriber;
 use larder_core::name::DEPTH_MAX;
 use larder_core::{DrivePath, ErrorKind, Name, Node, NodeId, NodeKind, Result, Role, stop};
 use larder_drive::Drive;
+use larder_messages::{ChangeAuthor, FileEntry};
 use larder_store::CatalogChange;
 use larder_store::catalog::RecordTable;
 use larder_team::{ChangedMember, Team};
@@ -247,7 +248,7 @@ impl ChangeDescriber<'_> {
     /// Returns who made the last change of a node.
     fn author(&self, node: NodeId) -> Result<Option<ChangeAuthor>> {
         let Some(node) = self.known(node)? else { return Ok(None) };
-        self.drive.history().last_author(&node).map(|author| Some(author.into()))
+        self.drive.history().last_author(&node).map(|author| Some(change_author(author)))
     }
 
     /// Returns a node, or `None` if it has left the history.

@@ -6,13 +6,15 @@
 //!   `together` makes several in one commit, each from a `planned_change`.
 //! - `folder` lists a folder in any order.
 //! - `trash`, `selected`, `versions` and `past` are about the history.
-//! - `locks` are those of editors in a page.
+//! - `locks` takes those of editors in a page, and ends those of all programs.
+//! - `drive_call` is what handlers get that also work without a server.
 //! - `events` returns what happened, and follows it.
 //! - `search` finds files of a project by a part of their name, and `found` those of all projects.
 
 pub(crate) mod archives;
 mod change;
 mod delta;
+pub(crate) mod drive_call;
 pub(super) mod events;
 pub(super) mod folder;
 pub(super) mod found;

@@ -3,12 +3,13 @@
 use super::{enter, path_in_text};
 use crate::call::ApiCall;
 use crate::reply::{Outcome, Reply};
-use crate::values::author::ChangeAuthor;
+use crate::values::author::change_author;
 use crate::values::time;
 use http::Uri;
 use larder_api::{Failure, Query};
 use larder_core::{Result, Timestamp};
 use larder_drive::{Moment, RestorePoint};
+use larder_messages::ChangeAuthor;
 use larder_team::ProjectAction;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -93,7 +94,8 @@ pub(crate) fn moments(call: &ApiCall) -> Outcome {
     for Moment { at, changes, .. } in &all {
         *days.entry(time::rfc3339(*at).chars().take(10).collect()).or_default() += changes;
     }
-    let shown = |Moment { at, changes, by }| FolderMoment { at: time::rfc3339(at), changes, by: by.into() };
+    let shown =
+        |Moment { at, changes, by }| FolderMoment { at: time::rfc3339(at), changes, by: change_author(by) };
     Ok(Reply::ok(&FolderMoments {
         days: days.into_iter().map(|(day, changes)| ChangedDay { day, changes }).collect(),
         moments: all.into_iter().take(MOMENTS_MAX).map(shown).collect(),

@@ -1,5 +1,6 @@
 //! Deleted files of a whole project, by place, time and author: lists them, and restores many at once.
 
+use super::drive_call::DriveCall;
 use super::folder::ENTRY_BYTES;
 use super::trash::{self, DeletionDescriber};
 use super::{actor, enter, past, path_in_text};
@@ -12,9 +13,10 @@ use crate::values::time;
 use larder_api::{Failure, Query};
 use larder_core::{DrivePath, NodeId, Result, Timestamp};
 use larder_drive::{DeletionFilter, FoundDeletion};
+use larder_messages::{DeletedAgain, RestoreProblem, RestoredFiles};
 use larder_store::catalog::RecordCursor;
 use larder_team::{ProjectAction, RecordPage};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use utoipa::ToSchema;
 
 /// The most paths in the answer to a restore.
@@ -52,35 +54,6 @@ pub(crate) struct DeletionsToRestore {
     until: Option<String>,
 }
 
-/// What was restored.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct RestoredFiles {
-    /// How many files and folders were restored, without those in these folders.
-    restored: u64,
-    /// How many others came back in these folders.
-    members: u64,
-    /// The paths of the first 1,000.
-    paths: Vec<String>,
-    /// The first 1,000 that could not be restored.
-    problems: Vec<RestoreProblem>,
-}
-
-/// A deleted file that could not be restored.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct RestoreProblem {
-    /// The path that it had.
-    path: String,
-    /// The reason.
-    what: String,
-}
-
-/// How many files were deleted again.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct DeletedAgain {
-    /// Files and folders, without those in these folders.
-    deleted: u64,
-}
-
 /// Lists what was deleted from the folder in the query or, with `recursive`, at or below its path.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
     let query = call.query()?;
@@ -89,7 +62,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
     }
     match query.names().find(|name| SELECTING.contains(name)) {
         Some(name) => Err(Failure::invalid(name, "expected `recursive` besides it")),
-        None => trash::list(call),
+        None => trash::list(&DriveCall::in_project(call, &enter(call, ProjectAction::Read)?)?),
     }
 }
 

@@ -2,71 +2,40 @@
 //!
 //! The id of a deleted file is sealed, so that it is valid in its project only, and for nothing else.
 
+use super::drive_call::DriveCall;
 use super::folder::ENTRY_BYTES;
 use super::{actor, enter, path_in_text};
 use crate::call::ApiCall;
 use crate::create::once;
-use crate::page::{PAGE_TEXT_BYTES, Section};
 use crate::reply::{Outcome, Reply};
 use crate::time;
-use crate::values::author::ChangeAuthor;
-use crate::values::entry::{FileDescriber, FileEntry, FileType, file_type};
-use larder_api::Failure;
+use crate::values::author::change_author;
+use larder_api::{Failure, Query};
 use larder_core::{DrivePath, Error, Name, NodeId, Result, Timestamp};
-use larder_drive::{Actor, DeletedEntry, Drive, Restored};
+use larder_drive::{DeletedEntry, Drive, Restored};
+use larder_messages::{DeletedFile, FileType, RestoredFile};
 use larder_store::catalog::{Author, Deleted, RecordCursor};
-use larder_team::{Caller, ProjectAction, ProjectHandle, RecordPage, Sealer, Team};
-use serde::Serialize;
-use utoipa::ToSchema;
+use larder_team::{ProjectAction, ProjectHandle, RecordPage, Sealer, Team};
 
-/// A deleted file or folder.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct DeletedFile {
-    /// For a restore. It is valid as long as the file is in the history.
-    id: String,
-    /// The path that it had.
-    path: String,
-    /// The last name of the path.
-    name: String,
-    #[serde(rename = "type")]
-    #[schema(schema_with = file_type)]
-    kind: FileType,
-    /// The size in bytes; 0 for a folder.
-    size: u64,
-    /// How many files and folders were directly in a folder; null for a file, and for more than 10,000.
-    items: Option<u64>,
-    /// When the content changed.
-    #[schema(format = DateTime)]
-    modified_at: String,
-    /// When it was deleted.
-    #[schema(format = DateTime)]
-    deleted_at: String,
-    /// Who deleted it.
-    by: ChangeAuthor,
-}
-
-/// A file or folder that was restored.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct RestoredFile {
-    /// The file or folder as it is now.
-    file: FileEntry,
-    /// How many files and folders in it were restored with it. 0 if an earlier request with the same
-    /// Idempotency-Key was interrupted, but had restored it.
-    members: u64,
-    /// How many others in it stay deleted.
-    left: u64,
-}
-
-impl RestoredFile {
-    pub(super) fn new(
-        team: &Team,
-        entered: &ProjectHandle,
-        by: &Caller,
-        restored: &Restored,
-    ) -> Result<Self> {
-        let file = FileDescriber::new(team, entered, by).entry(&restored.path, &restored.node)?;
-        Ok(Self { file, members: restored.members, left: restored.left })
+/// Describes a deletion without `id` and `items`, which only a server knows.
+fn deleted_file(path: &DrivePath, entry: &DeletedEntry, by: Author) -> DeletedFile {
+    let DeletedEntry { gone, node } = entry;
+    DeletedFile {
+        path: path.to_text(),
+        name: gone.name.to_text().into_owned(),
+        kind: FileType::from_kind(node.kind),
+        size: node.size_bytes(),
+        modified_at: time::rfc3339(node.mtime),
+        deleted_at: time::rfc3339(gone.at),
+        by: change_author(by),
+        ..DeletedFile::default()
     }
+}
+
+/// Returns the answer to a restore.
+pub(super) fn restored(call: &DriveCall<'_>, restored: &Restored) -> Outcome {
+    let file = call.describer().entry(&restored.path, &restored.node)?;
+    Ok(Reply::ok(&RestoredFile { file, members: restored.members, left: restored.left }))
 }
 
 /// Describes deleted files of a project.
@@ -83,38 +52,39 @@ impl<'a> DeletionDescriber<'a> {
 
     /// Describes a deletion. `path` is the path that the file had.
     pub(super) fn file(&self, path: &DrivePath, entry: &DeletedEntry, by: Author) -> Result<DeletedFile> {
-        let DeletedEntry { gone, node } = entry;
+        let id = self.sealer.seal(&self.context, &encoded(&entry.gone));
         Ok(DeletedFile {
-            id: self.sealer.seal(&self.context, &encoded(gone)),
-            path: path.to_text(),
-            name: gone.name.to_text().into_owned(),
-            kind: FileType::from_kind(node.kind),
-            size: node.size_bytes(),
-            items: self.drive.history().deleted_members(node)?,
-            modified_at: time::rfc3339(node.mtime),
-            deleted_at: time::rfc3339(gone.at),
-            by: by.into(),
+            id,
+            items: self.drive.history().deleted_members(&entry.node)?,
+            ..deleted_file(path, entry, by)
         })
     }
 }
 
 /// Lists what was deleted from the folder in the query.
-pub(super) fn list(call: &ApiCall) -> Outcome {
-    let text = call.query()?.text("path")?.unwrap_or_default();
+pub(crate) fn list(call: &DriveCall<'_>) -> Outcome {
+    let text = Query::from_uri(call.uri)?.text("path")?.unwrap_or_default();
     let path = path_in_text("path", &text)?;
-    let entered = enter(call, ProjectAction::Read)?;
+    if let Some(user) = call.mount_user {
+        user.check_deleted(call.drive, &path)?;
+    }
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<DeletedEntry>> {
         let after = after.map(|cursor| decoded(&cursor.0)).transpose()?;
-        let found = entered.drive.history().deleted_in(&path, after.as_ref(), limit)?;
+        let found = call.drive.history().deleted_in(&path, after.as_ref(), limit)?;
         let next = found.next.map(|gone| RecordCursor(encoded(&gone)));
         Ok(RecordPage { items: found.entries, next })
     };
-    let describer = DeletionDescriber::new(&call.team, &entered)?;
+    let describer =
+        call.member.map(|(team, entered, _)| DeletionDescriber::new(team, entered)).transpose()?;
     let shown = |entry: DeletedEntry| {
-        let by = entered.drive.history().author_at(entry.gone.at)?;
-        describer.file(&path.join(entry.gone.name.clone()), &entry, by)
+        let by = call.drive.history().author_at(entry.gone.at)?;
+        let path = path.join(entry.gone.name.clone());
+        match &describer {
+            Some(describer) => describer.file(&path, &entry, by),
+            None => Ok(deleted_file(&path, &entry, by)),
+        }
     };
-    Section::from_call(call, &text)?.at_most(PAGE_TEXT_BYTES / (text.len() + ENTRY_BYTES)).fill(read, shown)
+    call.section(&text)?.at_most(call.page_bytes() / (text.len() + ENTRY_BYTES)).fill(read, shown)
 }
 
 /// Restores a deleted file or folder, to its folder or to the path in the query.
@@ -123,10 +93,9 @@ pub(crate) fn restore(call: &ApiCall) -> Outcome {
     once(call, |ids| {
         let entered = enter(call, ProjectAction::Write)?;
         let gone = find_deleted(call, &entered, call.param("id"))?;
-        let by = call.by()?;
-        let actor = Actor { op_id: ids.map(|ids| ids.id(0)), ..actor(&entered, by) };
-        let restored = entered.drive.history().undelete(&actor, &gone, to.as_ref())?;
-        Ok(Reply::ok(&RestoredFile::new(&call.team, &entered, by, &restored)?))
+        let mut call = DriveCall::in_project(call, &entered)?;
+        call.actor.op_id = ids.map(|ids| ids.id(0));
+        restored(&call, &call.drive.history().undelete(&call.actor, &gone, to.as_ref())?)
     })
 }
 

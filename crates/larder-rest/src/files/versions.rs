@@ -1,90 +1,58 @@
 //! Earlier versions of a path: lists them, brings one back, and deletes one for good.
 
-use super::trash::RestoredFile;
+use super::drive_call::{DriveCall, refusal};
+use super::trash::restored;
 use super::{actor, enter, path_in_text};
-use crate::call::ApiCall;
+use crate::call::{ApiCall, json};
 use crate::create::once;
-use crate::page::{PAGE_TEXT_BYTES, Section, wrong_cursor};
+use crate::page::wrong_cursor;
 use crate::reply::{Outcome, Reply};
 use crate::time;
-use crate::values::author::ChangeAuthor;
-use crate::values::entry::{FileType, file_type};
-use larder_api::Failure;
-use larder_core::{NodeId, Result, Timestamp};
-use larder_drive::{Actor, RestorePoint, VersionEntry};
+use crate::values::author::change_author;
+use larder_api::{Failure, Query};
+use larder_core::{DrivePath, NodeId, Result, Timestamp};
+use larder_drive::{RestorePoint, VersionEntry};
+use larder_messages::{FileType, FileVersion, VersionToRestore};
 use larder_store::catalog::RecordCursor;
 use larder_team::{ProjectAction, RecordPage};
-use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use utoipa::ToSchema;
 
-/// A state that a path had.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct FileVersion {
-    /// Counts from 1, the oldest. It may change when old versions are deleted.
-    number: u64,
-    #[serde(rename = "type")]
-    #[schema(schema_with = file_type)]
-    kind: FileType,
-    /// The size in bytes; 0 for a folder.
-    size: u64,
-    /// When the content changed.
-    #[schema(format = DateTime)]
-    modified_at: String,
-    /// When the path got this state. A restore with this time brings it back.
-    #[schema(format = DateTime)]
-    since: String,
-    /// When the state ended; null for the present one.
-    #[schema(format = DateTime)]
-    until: Option<String>,
-    /// True if it ended by deletion.
-    deleted: bool,
-    /// The present path of the file, if it was moved.
-    now_at: Option<String>,
-    /// Who made this version.
-    by: ChangeAuthor,
-}
-
-/// A state to bring back.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct VersionToRestore {
-    /// The path that had it.
-    path: String,
-    /// Its number.
-    number: Option<u64>,
-    /// A time at which the path had it. A folder gets back what it contained then. Without a number and a
-    /// time, the newest earlier state comes back.
-    #[schema(format = DateTime)]
-    at: Option<String>,
-    /// The path that gets it, if that is another one.
-    to: Option<String>,
-}
+/// The usual length of a version in a list without its present path, in bytes.
+const VERSION_BYTES: usize = 300;
 
 /// Lists the states of the path in the query, newest first. A page ends early if present paths are long.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let text = call.query()?.text("path")?.ok_or_else(|| Failure::invalid("path", "missing"))?;
+    list_on(&DriveCall::in_project(call, &enter(call, ProjectAction::Read)?)?)
+}
+
+/// Does the same on a drive.
+pub(crate) fn list_on(call: &DriveCall<'_>) -> Outcome {
+    let text = Query::from_uri(call.uri)?.text("path")?.ok_or_else(|| Failure::invalid("path", "missing"))?;
     let path = path_in_text("path", &text)?;
-    let entered = enter(call, ProjectAction::Read)?;
+    let drive = call.drive;
+    if let Some(user) = call.mount_user {
+        user.check_place(drive, &path)?;
+    }
     let read = |after: Option<&RecordCursor>,
                 limit: usize|
      -> Result<RecordPage<(VersionEntry, Option<String>)>> {
         let before = after.map(|cursor| ended_at(&cursor.0)).transpose()?;
         let wanted = before.map_or(RestorePoint::Latest, |before| RestorePoint::At(Timestamp(before)));
-        let mut states = entered.drive.history().versions_near(&path, wanted)?;
+        let mut states = drive.history().versions_near(&path, wanted)?;
         // They are sorted by their ends.
         let end = before.map_or(states.len(), |before| states.partition_point(|state| until(state) < before));
         states.truncate(end);
+        states.retain(|state| call.mount_user.is_none_or(|user| (user.may_read)(&state.node)));
         let mut paths: HashMap<NodeId, Option<String>> = HashMap::new();
         let mut text_bytes = 0;
         let mut items = Vec::new();
         while items.len() < limit
-            && text_bytes < PAGE_TEXT_BYTES
+            && text_bytes < call.page_bytes()
             && let Some(state) = states.pop()
         {
-            let now_at = || entered.drive.history().moved_to(&state, &path).map(|now| now.to_text());
+            let now_at = || drive.history().moved_to(&state, &path).map(|now| now.to_text());
             let now_at = paths.entry(state.node.id).or_insert_with(now_at).clone();
-            text_bytes += now_at.as_ref().map_or(0, String::len);
+            text_bytes += VERSION_BYTES + now_at.as_ref().map_or(0, String::len);
             items.push((state, now_at));
         }
         let last = items.last().filter(|_| !states.is_empty());
@@ -101,31 +69,60 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
             until: state.until.map(time::rfc3339),
             deleted: state.deleted,
             now_at,
-            by: entered.drive.history().author_at(state.since)?.into(),
+            by: change_author(drive.history().author_at(state.since)?),
         })
     };
-    Section::from_call(call, &text)?.in_one_read().fill(read, shown)
+    call.section(&text)?.in_one_read().fill(read, shown)
 }
 
 /// Brings back an earlier state. The replaced state becomes an earlier one.
 pub(crate) fn restore(call: &ApiCall) -> Outcome {
-    let VersionToRestore { path, number, at, to } = call.json()?;
-    let path = path_in_text("path", &path)?;
-    let to = to.map(|to| path_in_text("to", &to)).transpose()?;
-    let which = match (number, at) {
-        (Some(_), Some(_)) => return Err(Failure::invalid("number", "expected no time besides it")),
-        (Some(number), None) => RestorePoint::Version(number),
-        (None, Some(at)) => RestorePoint::At(time::parse("at", &at)?),
-        (None, None) => RestorePoint::Latest,
-    };
+    let wanted = WantedState::parse(&call.body)?;
     // Without a number and a time, a second restore would bring back what the first one has replaced.
     once(call, |ids| {
         let entered = enter(call, ProjectAction::Write)?;
-        let by = call.by()?;
-        let actor = Actor { op_id: ids.map(|ids| ids.id(0)), ..actor(&entered, by) };
-        let restored = entered.drive.history().restore(&actor, &path, which, to.as_ref())?;
-        Ok(Reply::ok(&RestoredFile::new(&call.team, &entered, by, &restored)?))
+        let mut call = DriveCall::in_project(call, &entered)?;
+        call.actor.op_id = ids.map(|ids| ids.id(0));
+        wanted.restore(&call)
     })
+}
+
+/// Does the same on a drive.
+pub(crate) fn restore_on(call: &DriveCall<'_>) -> Outcome {
+    WantedState::parse(call.body)?.restore(call)
+}
+
+/// A [`VersionToRestore`] that is valid.
+struct WantedState {
+    path: DrivePath,
+    which: RestorePoint,
+    to: Option<DrivePath>,
+}
+
+impl WantedState {
+    fn parse(body: &[u8]) -> Result<Self, Failure> {
+        let VersionToRestore { path, number, at, to } = json(body)?;
+        let path = path_in_text("path", &path)?;
+        let to = to.map(|to| path_in_text("to", &to)).transpose()?;
+        let which = match (number, at) {
+            (Some(_), Some(_)) => return Err(Failure::invalid("number", "expected no time besides it")),
+            (Some(number), None) => RestorePoint::Version(number),
+            (None, Some(at)) => RestorePoint::At(time::parse("at", &at)?),
+            (None, None) => RestorePoint::Latest,
+        };
+        Ok(Self { path, which, to })
+    }
+
+    fn restore(&self, call: &DriveCall<'_>) -> Outcome {
+        let which = match call.mount_user {
+            Some(_) if self.to.is_some() => {
+                return Err(refusal("only root may restore to another path").into());
+            }
+            Some(user) => user.checked_state(call.drive, &self.path, self.which)?,
+            None => self.which,
+        };
+        restored(call, &call.drive.history().restore(&call.actor, &self.path, which, self.to.as_ref())?)
+    }
 }
 
 /// Deletes an earlier content for good.

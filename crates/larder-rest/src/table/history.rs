@@ -5,6 +5,9 @@ use crate::endpoint::Endpoint;
 use crate::files::{past, selected, trash, update, versions};
 use crate::jobs;
 use crate::parameters::ParameterFormat::{Needed, Text, Time};
+use larder_messages::{
+    DeletedAgain, DeletedFile, FileVersion, RestoredFile, RestoredFiles, VersionToRestore,
+};
 use larder_team::ProjectAction;
 
 const READ: Access = Project(ProjectAction::Read);
@@ -15,23 +18,24 @@ pub(super) const LIST_DELETED: Endpoint =
     Endpoint::new("GET", "/api/projects/{project}/trash", READ, selected::list)
         .about("Lists what was deleted from a folder, by name, or in the whole project, newest first.")
         .query(&selected::PARAMETERS)
-        .lists::<trash::DeletedFile>();
+        .lists::<DeletedFile>()
+        .on_drive(trash::list);
 pub(super) const RESTORE_MANY: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/trash/restore", WRITE, selected::restore)
         .about("Restores many deleted files at once: some, or all by a user, on a device or in a time.")
         .takes::<selected::DeletionsToRestore>()
         .takes_up_to(update::BODY_BYTES, update::MEMORY_BYTES)
-        .returns::<selected::RestoredFiles>(200)
+        .returns::<RestoredFiles>(200)
         .as_job();
 pub(super) const DELETE_AGAIN: Endpoint =
     Endpoint::new("DELETE", "/api/projects/{project}/trash/restore", WRITE, selected::take_back)
         .about("Deletes again what the last restore of many files brought back.")
-        .returns::<selected::DeletedAgain>(200);
+        .returns::<DeletedAgain>(200);
 pub(super) const RESTORE_DELETED: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/trash/{id}/restore", WRITE, trash::restore)
         .about("Restores a deleted file, or a folder with what was deleted with it.")
         .query(&[("to", Text, "Another path for it, which must be free.")])
-        .returns::<trash::RestoredFile>(200)
+        .returns::<RestoredFile>(200)
         .repeatable()
         .as_job();
 pub(super) const PURGE_DELETED: Endpoint =
@@ -41,7 +45,8 @@ pub(super) const LIST_VERSIONS: Endpoint =
     Endpoint::new("GET", "/api/projects/{project}/versions", READ, versions::list)
         .about("Lists the present and earlier versions of a file or folder, newest first.")
         .query(&[("path", Needed, "The file or folder.")])
-        .lists::<versions::FileVersion>();
+        .lists::<FileVersion>()
+        .on_drive(versions::list_on);
 pub(super) const PURGE_VERSION: Endpoint =
     Endpoint::new("DELETE", "/api/projects/{project}/versions", MANAGE, versions::purge)
         .about("Deletes an earlier version of a file for good.")
@@ -52,10 +57,11 @@ pub(super) const PURGE_VERSION: Endpoint =
 pub(super) const RESTORE_VERSION: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/versions/restore", WRITE, versions::restore)
         .about("Brings back an earlier version. The present one becomes an earlier one.")
-        .takes::<versions::VersionToRestore>()
-        .returns::<trash::RestoredFile>(200)
+        .takes::<VersionToRestore>()
+        .returns::<RestoredFile>(200)
         .repeatable()
-        .as_job();
+        .as_job()
+        .on_drive(versions::restore_on);
 pub(super) const SHOW_JOB: Endpoint = Endpoint::new("GET", "/api/jobs/{id}", Writer, jobs::one)
     .about("Returns how far a long change of the caller is, and its answer once it has ended.")
     .returns::<jobs::JobState>(200)

@@ -17,7 +17,6 @@ use crate::people::{audit, identities, second_factor, sessions, tokens, users};
 use crate::projects::{self, invites, members, shares};
 use crate::server;
 use crate::transfers;
-use crate::values::entry;
 use larder_team::ProjectAction;
 use log_ins::OF_LOG_INS;
 use sync::OF_SYNC;
@@ -216,7 +215,7 @@ const OTHERS: &[Endpoint] = &[
              accepts `application/json`, describes the file or folder.",
         )
         .query(&files::PARAMETERS)
-        .returns_file::<entry::FileEntry>(),
+        .returns_file::<larder_messages::FileEntry>(),
     Endpoint::new("POST", "/api/projects/{project}/entries/lookup", READ, folder::find)
         .about("Returns the files and folders that have some paths.")
         .takes::<folder::PathsToFind>()
@@ -253,7 +252,7 @@ const OTHERS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/projects/{project}/search", READ, search::find)
         .about("Finds files and folders by a part of their name, whatever the case and the accents.")
         .query(&[("q", Needed, "The part of the name.")])
-        .lists::<entry::FileEntry>(),
+        .lists::<larder_messages::FileEntry>(),
     Endpoint::new("GET", "/api/search", User, found::search)
         .about("Finds files and folders in all projects of the caller by a part of their name.")
         .query(&found::PARAMETERS)
@@ -273,6 +272,7 @@ const OTHERS: &[Endpoint] = &[
         .about("Removes a star."),
     locks::TAKE,
     locks::END,
+    locks::END_ALL,
     history::LIST_DELETED,
     history::RESTORE_MANY,
     history::DELETE_AGAIN,

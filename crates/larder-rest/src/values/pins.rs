@@ -3,13 +3,12 @@
 
 use larder_core::{DrivePath, NodeKind, Result};
 use larder_drive::Drive;
+use larder_messages::PinningDevice;
 use larder_policy::rules::{Placement, Rules};
 use larder_protocol::RulesRecord;
 use larder_store::catalog::{RECORD_MAX_BYTES, RawTable};
 use larder_team::{Caller, Team};
-use serde::Serialize;
 use std::cell::Cell;
-use utoipa::ToSchema;
 
 /// The most tokens that a user has.
 const TOKENS_MAX: usize = 256;
@@ -17,14 +16,6 @@ const TOKENS_MAX: usize = 256;
 const TEXT_MAX_BYTES: usize = RECORD_MAX_BYTES;
 /// The most comparisons of names for an answer. They take about 0.1 s.
 const COMPARISONS_MAX: usize = 5_000_000;
-
-/// A device whose rules always keep a file.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct PinningDevice {
-    /// The id of the device.
-    id: String,
-    name: String,
-}
 
 /// The devices of a user that pin something in a project.
 #[derive(Default)]

@@ -2,7 +2,6 @@
 
 use larder_core::{Name, Node, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::fmt::{self, Display};
 
 /// Who made a commit, with the names of that time. The author is unknown if both are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -11,16 +10,6 @@ pub struct Author {
     pub user: Option<String>,
     /// The name of the device, the app password or the share link.
     pub device: Option<String>,
-}
-
-/// Names the user and the device, such as `anna (laptop)`. Empty if both are unknown.
-impl Display for Author {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.user, &self.device) {
-            (Some(user), Some(device)) => write!(f, "{user} ({device})"),
-            (one, other) => f.write_str(one.as_ref().or(other.as_ref()).map_or("", String::as_str)),
-        }
-    }
 }
 
 /// Gets the folder of a change, and its time.

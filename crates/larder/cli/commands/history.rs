@@ -1,21 +1,30 @@
-//! `larder versions`, `deleted` and `restore`. `control::history` answers them for drives on this machine,
-//! and `team::history` asks the server of a project that is not mounted here.
+//! `larder versions`, `deleted` and `restore`. The REST API answers them: on a drive of this machine, which
+//! may be a mirror, or at the server of a project that is not mounted here.
 
 use crate::cli::context::CliContext;
-use crate::cli::output::{Table, count, size};
-use crate::cli::team::history::ProjectHistory;
+use crate::cli::output::{self, Table, count, size};
+use crate::cli::project_path::{ProjectPath, is_on_this_machine};
+use crate::cli::team::team_server::{ServerOption, TeamServer};
 use crate::cli::{escape, progress, prompt, target};
+use crate::config::StoreSettings;
+use crate::config::data_directory::holds_drive;
 use crate::control::client;
-use crate::control::history::{DeletedAnswer, RestoreAnswer, VersionAnswer};
-use crate::control::protocol::{ControlRequest, StoreRequest};
+use crate::control::protocol::StoreRequest;
 use crate::control::store::GcAnswer;
 use crate::time::{self, local};
 use clap::Args;
-use larder_core::{Error, Result};
+use larder_core::percent::encoded;
+use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_drive::Clock;
-use serde_json::json;
-use std::path::PathBuf;
+use larder_messages::{DeletedFile, FileType, FileVersion, RestoredFile, VersionToRestore};
+use larder_team::HOME;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+/// The most versions that are listed.
+const VERSIONS_MAX: usize = 2000;
 
 /// List the versions of a file or folder, also of deleted ones
 #[derive(Args, Debug)]
@@ -57,16 +66,33 @@ pub struct RestoreArgs {
     to: Option<PathBuf>,
 }
 
+/// A page of what was deleted from a folder.
+#[derive(Deserialize)]
+struct DeletedPage {
+    path: String,
+    deleted: Vec<DeletedFile>,
+    next: Option<String>,
+}
+
+/// A path, and who knows its history.
+struct PathHistory {
+    server: TeamServer,
+    /// The address of the calls about its project.
+    address: String,
+    /// The project as the user has named it; `None` for a drive on this machine.
+    project: Option<String>,
+    /// The path in the project, as the REST API takes it.
+    path: String,
+}
+
 impl VersionsArgs {
-    /// Lists the versions.
+    /// Lists the versions, the oldest first.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        if let Some(project) = ProjectHistory::find(context, &self.path)? {
-            return project.versions(context, listed).map(|()| ExitCode::SUCCESS);
-        }
-        let (store, path) = context.resolve(&self.path)?;
-        context.answer(&store, ControlRequest::Versions { path }, |versions: Vec<VersionAnswer>| {
-            listed(&versions)
-        })
+        let history = PathHistory::find(context, &self.path)?;
+        let versions: Vec<Value> = history.server.list_up_to(&history.list("versions"), VERSIONS_MAX)?;
+        context
+            .show(&versions.into_iter().rev().collect(), |versions: Vec<FileVersion>| listed(&versions))?;
+        Ok(ExitCode::SUCCESS)
     }
 }
 
@@ -76,9 +102,12 @@ impl DeletedArgs {
         if self.purge {
             return purge(context, self.path);
         }
+        if self.limit == 0 {
+            return Err(Error::invalid("--limit: expected 1 or more"));
+        }
         let path = self.path.as_deref();
-        if let Some(project) = path.map_or(Ok(None), |path| ProjectHistory::find(context, path))? {
-            return project.deleted(context, self.limit, deleted).map(|()| ExitCode::SUCCESS);
+        if let Some(history) = path.map_or(Ok(None), |path| PathHistory::in_project(context, path))? {
+            return self.list(context, &history, "").map(|()| ExitCode::SUCCESS);
         }
         let folders = context.resolve_folders(path)?;
         let are_several = folders.len() > 1;
@@ -87,33 +116,81 @@ impl DeletedArgs {
         }
         let mounts = target::mounted().unwrap_or_default();
         target::for_each_drive(folders, |(store, path)| {
-            let request = ControlRequest::Deleted { path, after: self.after.clone(), limit: self.limit };
-            let answer = progress::ask(&store, request)?;
             let mount = mounts.iter().find(|(data, _)| are_several && *data == store.data);
-            let place = mount.map_or_else(String::new, |(_, dir)| format!("{}:\n", dir.display()));
-            context.show(&answer, |answer: DeletedAnswer| place + &deleted(&answer))
+            let title = mount.map_or_else(String::new, |(_, dir)| format!("{}:\n", dir.display()));
+            self.list(context, &PathHistory::in_drive(store, path)?, &title)
         })?;
         Ok(ExitCode::SUCCESS)
+    }
+
+    fn list(&self, context: &CliContext, folder: &PathHistory, title: &str) -> Result<()> {
+        let page = folder.server.page::<Value>(&folder.list("trash"), self.after.clone(), self.limit)?;
+        let answer =
+            json!({ "path": output::path(&folder.path), "deleted": page.items, "next": page.next_cursor });
+        context.show(&answer, |page| format!("{title}{}", deleted(&page)))
     }
 }
 
 impl RestoreArgs {
     /// Restores, and prints where.
-    ///
-    /// # Errors
-    /// `Invalid` for a time that cannot be parsed, and for a target in another drive; errors of the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let now = Clock::system().now();
-        let at = self.at.map(|at| time::parse(&at, now)).transpose()?;
-        if let Some(project) = ProjectHistory::find(context, &self.path)? {
-            let to = self.to.map(|to| project.path_beside(&to)).transpose()?;
-            let restored = project.restore(context, self.version, at.map(time::rfc3339), to, restored);
-            return restored.map(|()| ExitCode::SUCCESS);
+        let at = self.at.map(|at| time::parse(&at, Clock::system().now())).transpose()?.map(time::exact);
+        let history = PathHistory::find(context, &self.path)?;
+        let to = self.to.map(|to| history.path_beside(&self.path, &to)).transpose()?;
+        let PathHistory { server, address, path, .. } = history;
+        let version = VersionToRestore { path, number: self.version, at, to };
+        let answer = server.ask("POST", &format!("{address}/versions/restore"), Some(json!(version)))?;
+        context.show(&answer, |answer| restored(&answer))?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl PathHistory {
+    fn find(context: &CliContext, argument: &Path) -> Result<Self> {
+        if let Some(history) = Self::in_project(context, argument)? {
+            return Ok(history);
         }
-        let to = self.to.map(|to| target::path_beside(&self.path, &to)).transpose()?;
-        let (store, path) = context.resolve(&self.path)?;
-        let request = ControlRequest::Restore { path, version: self.version, at_ns: at.map(|at| at.0), to };
-        context.answer(&store, request, |answer: RestoreAnswer| restored(&answer))
+        let (store, path) = context.resolve(argument)?;
+        Self::in_drive(store, path)
+    }
+
+    fn in_drive(store: StoreSettings, path: Vec<u8>) -> Result<Self> {
+        let text = DrivePath::parse(&path)?.to_text();
+        let server = TeamServer::for_history(store, path);
+        Ok(Self { server, address: format!("/api/projects/{HOME}"), project: None, path: text })
+    }
+
+    /// Returns `None` for a path in a mount, and for one that begins with no project: earlier versions looked
+    /// for it in `home`.
+    fn in_project(context: &CliContext, argument: &Path) -> Result<Option<Self>> {
+        let Some(text) = argument.to_str().filter(|text| !is_on_this_machine(text)) else { return Ok(None) };
+        if context.target(argument)?.source.is_some() {
+            return Ok(None);
+        }
+        let ProjectPath { project, path, .. } = ProjectPath::parse(text)?;
+        let server = ServerOption::default().find(context)?;
+        match server.project(&project) {
+            Err(error) if error.kind() == ErrorKind::NotFound && holds_drive(&context.store()?.data) => {
+                Ok(None)
+            }
+            address => Ok(Some(Self { address: address?, server, project: Some(project), path })),
+        }
+    }
+
+    /// Returns the address of a list about the path.
+    fn list(&self, name: &str) -> String {
+        format!("{}/{name}?path={}", self.address, encoded(&self.path))
+    }
+
+    /// Returns the path of `other`, which must be in the same project. `own` is the argument for this path.
+    fn path_beside(&self, own: &Path, other: &Path) -> Result<String> {
+        let Some(project) = &self.project else { return Ok(target::path_beside(own, other)?.to_text()) };
+        let there = ProjectPath::parse(&other.to_string_lossy())?;
+        if there.project != *project {
+            let what = format!("{} is not in the project {project}", other.display());
+            return Err(Error::invalid(what).advise(format!("name a path such as {project}/{}", self.path)));
+        }
+        Ok(there.path)
     }
 }
 
@@ -127,7 +204,7 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     if path.is_none() && prompt::can_ask() && !prompt::confirm(question)? {
         return Ok(ExitCode::FAILURE);
     }
-    let purged: u64 = client::decoded(&progress::ask(&store, ControlRequest::Purge { path })?)?;
+    let purged: u64 = client::decoded(&progress::ask(&store, StoreRequest::Purge { path }.into())?)?;
     let collected = progress::ask(&store, StoreRequest::Gc { accept_clock: false }.into())?;
     let freed_bytes = client::decoded::<GcAnswer>(&collected)?.freed_bytes;
     // The space at the end of the log is freed once the disk is nearly full.
@@ -137,43 +214,43 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed(versions: &[VersionAnswer]) -> String {
+fn listed(versions: &[FileVersion]) -> String {
     let mut table = Table::new(["Version", "Modified", "Size", "Kind", "Until", "By", "Now at"]);
-    for VersionAnswer { node, version, until, now_at, by, .. } in versions {
+    for version in versions {
         table.add([
-            version.to_string(),
-            local(&node.modified),
-            size(node.size_bytes),
-            node.kind.clone(),
-            until.as_deref().map_or_else(|| "current".to_owned(), local),
-            by.to_string(),
-            now_at.clone().unwrap_or_default(),
+            version.number.to_string(),
+            local(&version.modified_at),
+            size(version.size),
+            version.kind.word().to_owned(),
+            version.until.as_deref().map_or_else(|| "current".to_owned(), local),
+            version.by.to_string(),
+            version.now_at.as_deref().map(output::path).unwrap_or_default(),
         ]);
     }
     table.to_string()
 }
 
-fn deleted(answer: &DeletedAnswer) -> String {
-    if answer.deleted.is_empty() && answer.next.is_none() {
-        return format!("No deleted files in {}\n", escape::line(&answer.path));
+fn deleted(page: &DeletedPage) -> String {
+    if page.deleted.is_empty() && page.next.is_none() {
+        return format!("No deleted files in {}\n", escape::line(&page.path));
     }
     let mut table = Table::new(["Deleted", "Size", "Kind", "By", "Name"]);
-    for gone in &answer.deleted {
+    for gone in &page.deleted {
         table.add([
-            local(&gone.deleted),
+            local(&gone.deleted_at),
             // What was in a folder is listed there.
-            if gone.node.kind == "folder" { String::new() } else { size(gone.node.size_bytes) },
-            gone.node.kind.clone(),
+            if gone.kind == FileType::Folder { String::new() } else { size(gone.size) },
+            gone.kind.word().to_owned(),
             gone.by.to_string(),
-            gone.name.clone(),
+            output::path(&gone.name).trim_start_matches('/').to_owned(),
         ]);
     }
-    let more = answer.next.as_ref().map(|next| format!("\nThere may be more: --after {next}\n"));
+    let more = page.next.as_ref().map(|next| format!("\nThere may be more: --after {next}\n"));
     format!("{table}{}", more.unwrap_or_default())
 }
 
-fn restored(answer: &RestoreAnswer) -> String {
-    let path = escape::line(&answer.path);
+fn restored(answer: &RestoredFile) -> String {
+    let path = escape::line(&output::path(&answer.file.path)).into_owned();
     let members = match answer.members {
         0 => String::new(),
         1 => ", with one file or folder in it".to_owned(),

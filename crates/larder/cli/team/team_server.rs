@@ -81,6 +81,8 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for ListEntry<T> {
 enum ServerLocation {
     /// The drive in a data directory.
     Here(Box<StoreSettings>),
+    /// The same without its accounts, for calls about the history of a path in it. It may be a mirror.
+    History(Box<StoreSettings>, Vec<u8>),
     /// A server, by HTTP.
     There(Box<RegisteredServer>),
 }
@@ -171,6 +173,11 @@ fn own_drive(context: &CliContext) -> Result<Option<StoreSettings>> {
 }
 
 impl TeamServer {
+    /// Returns the drive in `store` as a server that answers calls about the history of `path`.
+    pub fn for_history(store: StoreSettings, path: Vec<u8>) -> Self {
+        ServerOption::default().at(ServerLocation::History(Box::new(store), path))
+    }
+
     /// Makes calls on behalf of `user`. Over HTTP, this can only be the user who is logged in.
     ///
     /// # Errors
@@ -215,7 +222,7 @@ impl TeamServer {
     /// Returns the login of this machine at the server, or `None` for the drive on this machine.
     pub fn login(&self) -> Option<&RegisteredServer> {
         match &self.location {
-            ServerLocation::Here(_) => None,
+            ServerLocation::Here(_) | ServerLocation::History(..) => None,
             ServerLocation::There(server) => Some(server),
         }
     }
@@ -245,6 +252,7 @@ impl TeamServer {
                 let user = self.user.clone();
                 return progress::ask(store, ControlRequest::Rest { call, user });
             }
+            ServerLocation::History(store, path) => return client::ask_history(store, path, call),
             ServerLocation::There(server) => server,
         };
         if !self.always_with_password && !call.needs_password() {
@@ -283,18 +291,29 @@ impl TeamServer {
     /// # Errors
     /// Errors from [`TeamServer::ask`].
     pub fn list_up_to<T: DeserializeOwned>(&self, path: &str, max: usize) -> Result<Vec<T>> {
+        Ok(self.page(path, None, max)?.items)
+    }
+
+    /// Does the same from a cursor on, and returns the cursor of the rest, too.
+    pub fn page<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        after: Option<String>,
+        max: usize,
+    ) -> Result<ListPage<T>> {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let first = format!("{path}{separator}limit={PAGE}");
-        let mut next = first.clone();
-        let mut all = Vec::new();
+        let mut all = ListPage { items: Vec::new(), next_cursor: after };
         loop {
-            let page: ListPage<T> = client::decoded(&self.ask("GET", &next, None)?)?;
-            all.extend(page.items);
-            let Some(cursor) = page.next_cursor.filter(|_| all.len() < max) else {
-                all.truncate(max);
+            let limit = PAGE.min(max - all.items.len());
+            let cursor =
+                all.next_cursor.map(|cursor| format!("&cursor={}", encoded(&cursor))).unwrap_or_default();
+            let page = self.ask("GET", &format!("{path}{separator}limit={limit}{cursor}"), None)?;
+            let ListPage::<T> { items, next_cursor } = client::decoded(&page)?;
+            all.items.extend(items.into_iter().take(limit));
+            all.next_cursor = next_cursor;
+            if all.next_cursor.is_none() || all.items.len() == max {
                 return Ok(all);
-            };
-            next = format!("{first}&cursor={cursor}");
+            }
         }
     }
 

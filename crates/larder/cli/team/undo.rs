@@ -10,8 +10,7 @@ use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
 use larder_drive::Clock;
-use larder_store::catalog::Author;
-use serde::Deserialize;
+use larder_messages::{ChangeAuthor, DeletedAgain, DeletedFile, RestoreProblem, RestoredFiles};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::process::ExitCode;
@@ -49,31 +48,6 @@ pub struct UndoArgs {
     back: bool,
 }
 
-/// A deletion, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Deletion {
-    path: String,
-    deleted_at: String,
-    by: Author,
-}
-
-/// The answer to a restore.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Undone {
-    restored: u64,
-    members: u64,
-    problems: Vec<Problem>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Problem {
-    path: String,
-    what: String,
-}
-
 impl UndoArgs {
     /// Says what will be restored, asks, and restores it.
     ///
@@ -86,8 +60,8 @@ impl UndoArgs {
         let trash = format!("{}/trash", server.project(&place.project)?);
         if self.back {
             let deleted = server.ask("DELETE", &format!("{trash}/restore"), None)?;
-            context.show(&deleted, |answer: Value| {
-                format!("Deleted {} again\n", count(answer["deleted"].as_u64().unwrap_or_default(), "item"))
+            context.show(&deleted, |DeletedAgain { deleted }| {
+                format!("Deleted {} again\n", count(deleted, "item"))
             })?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -108,7 +82,7 @@ impl UndoArgs {
         let body: Value =
             selection.into_iter().map(|(name, value)| (name.to_owned(), json!(value))).collect();
         let undone = server.ask("POST", &format!("{trash}/restore"), Some(body))?;
-        context.show(&undone, |undone: Undone| shown(&undone))?;
+        context.show(&undone, |undone: RestoredFiles| shown(&undone))?;
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -121,7 +95,7 @@ fn confirmed(server: &TeamServer, trash: &str, selection: &[(&str, Option<String
             write!(query, "&{name}={}", encoded(value)).expect("a String takes all");
         }
     }
-    let found: Vec<Deletion> = server.list_up_to(&query, SHOWN_MAX)?;
+    let found: Vec<DeletedFile> = server.list_up_to(&query, SHOWN_MAX)?;
     if found.is_empty() {
         return Err(Error::not_found("nothing was deleted that these options select"));
     }
@@ -133,8 +107,8 @@ fn confirmed(server: &TeamServer, trash: &str, selection: &[(&str, Option<String
 }
 
 /// Says who deleted what, the newest first.
-fn summary(found: &[Deletion]) -> String {
-    let mut authors: Vec<(&Author, Vec<&Deletion>)> = Vec::new();
+fn summary(found: &[DeletedFile]) -> String {
+    let mut authors: Vec<(&ChangeAuthor, Vec<&DeletedFile>)> = Vec::new();
     for deletion in found {
         match authors.iter_mut().find(|(by, _)| **by == deletion.by) {
             Some((_, own)) => own.push(deletion),
@@ -143,7 +117,7 @@ fn summary(found: &[Deletion]) -> String {
     }
     let mut text = String::new();
     for (by, own) in authors {
-        let who = if *by == Author::default() { "Someone".to_owned() } else { by.to_string() };
+        let who = if *by == ChangeAuthor::default() { "Someone".to_owned() } else { by.to_string() };
         let more = if own.len() >= SHOWN_MAX { "at least " } else { "" };
         let names: Vec<_> = own.iter().take(NAMED_MAX).map(|one| escape::line(&one.path)).collect();
         let rest = if own.len() > NAMED_MAX { ", ..." } else { "" };
@@ -158,13 +132,13 @@ fn summary(found: &[Deletion]) -> String {
     text
 }
 
-fn shown(undone: &Undone) -> String {
+fn shown(undone: &RestoredFiles) -> String {
     let within = match undone.members {
         0 => String::new(),
         members => format!(", and {} in them", count(members, "item")),
     };
     let mut text = format!("Restored {}{within}\n", count(undone.restored, "item"));
-    for Problem { path, what } in &undone.problems {
+    for RestoreProblem { path, what } in &undone.problems {
         writeln!(text, "{} stays deleted: {}", escape::line(path), escape::line(what))
             .expect("a String takes all");
     }
@@ -180,15 +154,16 @@ mod tests {
 
     #[test]
     fn a_summary_names_people_and_some_files() {
-        let by = |user: &str| Author { user: Some(user.to_owned()), device: Some("laptop".to_owned()) };
-        let gone = |path: &str, at: &str, by: Author| Deletion {
+        let by = |user: &str| ChangeAuthor { user: Some(user.to_owned()), device: Some("laptop".to_owned()) };
+        let gone = |path: &str, at: &str, by: ChangeAuthor| DeletedFile {
             path: path.to_owned(),
             deleted_at: at.to_owned(),
             by,
+            ..DeletedFile::default()
         };
         let found = [
             gone("a\u{1b}", "15:00", by("anna")),
-            gone("x", "14:30", Author::default()),
+            gone("x", "14:30", ChangeAuthor::default()),
             gone("b", "14:00", by("anna")),
         ];
         assert_eq!(

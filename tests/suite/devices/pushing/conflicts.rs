@@ -125,12 +125,8 @@ fn a_policy_keeps_one_file_and_a_version_of_the_other() {
         assert_eq!((two.names(), conflicts(&two).len()), (vec!["letter.txt".to_owned()], 0));
         // The other content can still be restored at the server.
         let versions = world.home.json(&["versions", "letter.txt"], 30);
-        let sizes: Vec<_> = versions
-            .as_array()
-            .expect("there are versions")
-            .iter()
-            .map(|v| v["size_bytes"].clone())
-            .collect();
+        let sizes: Vec<_> =
+            versions.as_array().expect("there are versions").iter().map(|v| v["size"].clone()).collect();
         assert!(sizes.contains(&10.into()) && sizes.contains(&12.into()), "{versions}");
         [one, two].into_iter().for_each(Device::stop);
         world.server().client().ok("DELETE", "/dav/home/letter.txt", &[], b"");

@@ -121,6 +121,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("DELETE /api/projects/{project}/stars/{id}", WRITE_FILES),
     ("PUT /api/projects/{project}/locks/{path}", WRITE_FILES),
     ("DELETE /api/projects/{project}/locks/{path}", WRITE_FILES),
+    ("DELETE /api/projects/{project}/locks", [401, 403, 403, 403, 403, 0, 404, 404, 404, 403, 404, 404]),
     ("GET /api/projects/{project}/trash", READ_FILES),
     ("POST /api/projects/{project}/trash/restore", WRITE_FILES),
     ("DELETE /api/projects/{project}/trash/restore", WRITE_FILES),

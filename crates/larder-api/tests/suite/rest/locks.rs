@@ -50,3 +50,18 @@ fn a_page_leaves_the_lock_of_a_desktop_client_as_it_is() {
     world.clock.advance(10 * MINUTE_NS);
     assert_eq!(ok(&world, &ann, "GET /api/projects/home/files/plan", Value::Null)["locked_by"], "ann");
 }
+
+#[test]
+fn an_owner_ends_the_locks_of_others() {
+    let world = World::new();
+    let People { project, editor, owner, .. } = People::new(&world);
+    let call = |by, method: &str, path: &str, body| {
+        ok(&world, by, &format!("{method} /api/projects/{project}/{path}"), body)
+    };
+    call(&owner, "POST", "changes", json!({ "deltas": [{ "op": "add", "path": "plan", "content": "" }] }));
+    call(&editor, "PUT", "locks/plan", Value::Null);
+    let ended = &call(&owner, "DELETE", "locks?path=plan", Value::Null)["locks"][0];
+    assert_eq!((&ended["user"], &ended["path"]), (&json!(editor.user), &json!("plan")));
+    assert_eq!(call(&owner, "GET", "files/plan", Value::Null)["locked_by"], Value::Null);
+    assert_eq!(call(&owner, "DELETE", "locks", Value::Null), json!({ "locks": [] }));
+}

@@ -1,5 +1,7 @@
 //! Who changed something, files and folders as they were, and many deletions at once.
 
+mod on_drive;
+
 use super::{caller, ok, send};
 use crate::support::{Answer, World, name};
 use larder_core::NodeId;

@@ -46,6 +46,11 @@ impl Fixture {
     }
 }
 
+/// Names the user and the device.
+fn named(by: larder_store::catalog::Author) -> String {
+    format!("{} ({})", by.user.unwrap_or_default(), by.device.unwrap_or_default())
+}
+
 #[test]
 fn moments_say_who_changed_how_much_below_a_folder() {
     let mut f = Fixture::new();
@@ -63,7 +68,7 @@ fn moments_say_who_changed_how_much_below_a_folder() {
         let folder = f.drive.resolve(&path(at)).expect("the folder exists").id;
         let moments = f.drive.history().moments(folder, Timestamp(since), Timestamp(i64::MAX));
         let moments = moments.expect("the history is readable").into_iter();
-        moments.map(|moment| (moment.by.to_string(), moment.changes)).collect::<Vec<_>>()
+        moments.map(|moment| (named(moment.by), moment.changes)).collect::<Vec<_>>()
     };
     let [ann, ben] = ["ann (laptop)", "ben (phone)"].map(str::to_owned);
     // The rename is the end of one name, and the beginning of another.
@@ -81,7 +86,7 @@ fn versions_and_deletions_have_their_authors() {
     f.as_user("cleo", "phone");
     f.pass(1);
     f.rm("/x");
-    let author = |at| f.drive.history().author_at(at).expect("the authors are readable").to_string();
+    let author = |at| named(f.drive.history().author_at(at).expect("the authors are readable"));
     let versions = f.drive.history().versions(&path("/x")).expect("there are versions");
     let by: Vec<String> = versions.iter().map(|version| author(version.since)).collect();
     assert_eq!(by, ["ann (laptop)", "ben (laptop)", "ann (laptop)"]);
@@ -89,7 +94,7 @@ fn versions_and_deletions_have_their_authors() {
     f.restore("/x", RestorePoint::Version(2), None).expect("the version comes back");
     let node = f.drive.resolve(&path("/x")).expect("the file exists");
     assert_eq!(
-        f.drive.history().last_author(&node).expect("the authors are readable").to_string(),
+        named(f.drive.history().last_author(&node).expect("the authors are readable")),
         "cleo (phone)"
     );
 }

@@ -1,0 +1,75 @@
+//! Calls that commands make on a drive without a server, as its owner or as a user of a mount.
+
+use crate::rest::{caller, ok};
+use crate::support::{World, actor};
+use larder_core::{DrivePath, ErrorKind, Node, NodeId};
+use larder_rest::{MountUser, RestCall};
+use serde_json::{Value, json};
+
+/// Makes a call. With `at`, a user makes it who may write there, and may not read files of 7 bytes.
+fn call(world: &World, at: Option<&str>, line: &str, body: Option<Value>) -> Result<Value, ErrorKind> {
+    let drive = world.team.home();
+    let (method, path) = line.split_once(' ').expect("there is a method");
+    let call = RestCall { method: method.to_owned(), path: format!("/api/projects/home/{path}"), body };
+    let may_read = |node: &Node| node.size_bytes() != 7;
+    let user = at.map(|at| {
+        let found = DrivePath::parse(at).and_then(|at| drive.resolve(&at));
+        MountUser { node: found.expect("the place exists").id, may_read: &may_read }
+    });
+    call.run_on(drive, actor(), user).map_err(|error| error.kind())
+}
+
+#[test]
+fn a_user_of_a_mount_gets_only_what_is_readable_there() {
+    let world = World::new();
+    let deltas = json!({ "deltas": [{ "op": "mkdir", "path": "d" }, { "op": "mkdir", "path": "other" }] });
+    ok(&world, &caller(&world, "ann"), "POST /api/projects/home/changes", deltas);
+    for content in ["private", "one", "last"] {
+        world.clock.advance(1_000_000_000);
+        world.put(NodeId::ROOT, "a", content.as_bytes());
+    }
+    let count =
+        |at| call(&world, at, "GET versions?path=a", None).map(|page| page["items"].as_array().map(Vec::len));
+    assert_eq!([None, Some("a")].map(count), [Ok(Some(3)), Ok(Some(2))]);
+    let restore = "POST versions/restore";
+    for (at, line, body) in [
+        ("other", "GET versions?path=a", None),
+        ("", "GET versions?path=a", None),
+        ("other", "GET trash?path=d", None),
+        ("other", restore, Some(json!({ "path": "a" }))),
+        ("a", restore, Some(json!({ "path": "a", "number": 1 }))),
+        ("a", restore, Some(json!({ "path": "a", "to": "b" }))),
+        ("d", restore, Some(json!({ "path": "d" }))),
+        ("a", "DELETE locks?path=a", None),
+    ] {
+        assert_eq!(
+            call(&world, Some(at), line, body.clone()),
+            Err(ErrorKind::Denied),
+            "{at}: {line} {body:?}"
+        );
+    }
+    assert_eq!(call(&world, Some(""), "GET members", None), Err(ErrorKind::Unsupported));
+    let restored = call(&world, Some("a"), restore, Some(json!({ "path": "a" })));
+    assert_eq!(restored.expect("the user may read it")["file"]["size"], 3);
+}
+
+#[test]
+fn pages_of_versions_fit_through_a_mount() {
+    let world = World::new();
+    for number in 0..300 {
+        world.clock.advance(1_000_000_000);
+        world.put(NodeId::ROOT, "a", number.to_string().as_bytes());
+    }
+    let mut cursor = String::new();
+    let mut numbers = Vec::new();
+    loop {
+        let line = format!("GET versions?path=a&limit=1000&cursor={cursor}");
+        let page = call(&world, Some("a"), &line, None).expect("the user may list them");
+        assert!(page.to_string().len() < 32 << 10);
+        let items = page["items"].as_array().expect("there is a list");
+        numbers.extend(items.iter().filter_map(|version| version["number"].as_u64()));
+        let Some(next) = page["next_cursor"].as_str() else { break };
+        cursor = next.to_owned();
+    }
+    assert_eq!(numbers, (1..=300).rev().collect::<Vec<u64>>());
+}
