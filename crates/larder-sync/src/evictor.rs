@@ -67,7 +67,8 @@ pub fn log_settings(limit_bytes: u64) -> log::LogSettings {
 }
 
 /// The result of dropping the local copy of some files.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Freed {
     /// Bytes that were dropped.
     pub freed_bytes: u64,
@@ -76,6 +77,7 @@ pub struct Freed {
     /// Files that rules keep on this device.
     pub pinned_files: u64,
     /// Files with changes that are not sent yet.
+    #[serde(rename = "not_sent_files")]
     pub unsent_files: u64,
     /// Files that programs have open for writing.
     pub open_files: u64,

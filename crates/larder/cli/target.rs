@@ -90,9 +90,12 @@ impl DriveTarget {
 
 /// Returns true if `mount` shows the project at `address`.
 pub fn shows(mount: &MountEntry, address: &RemoteAddress) -> bool {
-    let is_of_server =
-        RemoteAddress::read(&mount.source).ok().flatten().is_some_and(|at| at.server == address.server);
-    is_of_server && has_project(mount, address.project.as_ref())
+    mirrors(&mount.source, &address.server) && has_project(mount, address.project.as_ref())
+}
+
+/// Returns true if the data directory `data` mirrors a project of the server at `url`.
+pub fn mirrors(data: &Path, url: &str) -> bool {
+    RemoteAddress::read(data).ok().flatten().is_some_and(|address| address.server == url)
 }
 
 /// Returns true if `mount` shows the project that the user knows as `name`.

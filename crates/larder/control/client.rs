@@ -5,6 +5,7 @@ use super::handlers::Operator;
 use super::handover::{self, Handover};
 use super::protocol::{ControlReply, ControlRequest, UNKNOWN_COMMAND, encoded, kind_named};
 use super::server::{self, socket_path};
+use super::status::StatusAnswer;
 use crate::clock::tick;
 use crate::config::StoreSettings;
 use crate::drive::mount_table;
@@ -146,6 +147,11 @@ pub fn ask_running(settings: &StoreSettings, request: &ControlRequest) -> Result
         passed.give_up();
     }
     served.map(Some)
+}
+
+/// Returns the state of the drive, as [`ask_running`] gets it.
+pub fn status(settings: &StoreSettings) -> Result<Option<StatusAnswer>> {
+    ask_running(settings, &ControlRequest::Status { path: None })?.as_ref().map(decoded).transpose()
 }
 
 /// Returns true if a process has the drive open and takes commands.

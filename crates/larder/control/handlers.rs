@@ -3,7 +3,7 @@
 //! requests about mounts and metrics.
 
 use super::fetches::FetchOptions;
-use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, Unsent, encoded};
+use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, encoded};
 use super::rules::{RulesAnswer, RulesEditor};
 use super::store::{self, GcAnswer, RebuildAnswer, ScrubAnswer};
 use super::{conflicts, fetches, residency};
@@ -220,17 +220,15 @@ impl Operator {
             return Err(no_mount(&dir));
         }
         if !self.is_over() {
-            return Ok(Unmounted { dir, ending: None, unsent: Unsent::default() });
+            return Ok(Unmounted { dir, ending: None, unsent: UnsentFiles::default() });
         }
         Ok(Unmounted { dir, ending: Some(std::process::id()), unsent: self.finish()? })
     }
 
     /// Sends what a server does not have yet, before this process ends. Returns what is left after
     /// [`SEND_WAIT`], or sooner if the server cannot be reached.
-    pub fn finish(&self) -> Result<Unsent> {
-        let Some(sync) = self.opened.sync() else { return Ok(Unsent::default()) };
-        let UnsentFiles { changes, files, bytes } = sync.pusher.finish(SEND_WAIT)?;
-        Ok(Unsent { changes, files, bytes })
+    pub fn finish(&self) -> Result<UnsentFiles> {
+        self.opened.sync().map_or(Ok(UnsentFiles::default()), |sync| sync.pusher.finish(SEND_WAIT))
     }
 
     /// Returns true if this process ends because it has no more mounts. From then on, none can be added.

@@ -86,12 +86,17 @@ impl Operator {
         of_server.or_else(|| self.opened().sync().map(|sync| &sync.limiter))
     }
 
+    /// Does the same, or else returns one that only saves changes.
+    fn any_limiter(&self) -> Result<Arc<Limiter>> {
+        match self.limiter() {
+            Some(limiter) => Ok(limiter.clone()),
+            None => LimitTable::saved(self.drive().catalog()).map(Limiter::new),
+        }
+    }
+
     /// Returns the limits of `who`, or all limits.
     pub fn limits(&self, who: Option<&LimitedAccount>) -> Result<LimitsAnswer> {
-        let table = match self.limiter() {
-            Some(limiter) => limiter.table(),
-            None => LimitTable::saved(self.drive().catalog())?,
-        };
+        let table = self.any_limiter()?.table();
         let sync = self.opened().sync();
         let link = sync.map(RemoteSession::network_mode);
         let server_trouble = sync.and_then(RemoteSession::trouble);
@@ -119,14 +124,7 @@ impl Operator {
         }
         let is_of_pushes = limits.up.is_some();
         let change = LimitUpdate { who: who.clone(), limits, network_mode: link };
-        let noted = self.noted(who.as_ref())?;
-        match self.limiter() {
-            Some(limiter) => limiter.change(self.drive(), change, noted)?,
-            None => {
-                let before = LimitTable::saved(self.drive().catalog())?;
-                before.changed(change)?.save(self.drive(), &before, noted)?;
-            }
-        }
+        self.any_limiter()?.change(self.drive(), change, self.noted(who.as_ref())?)?;
         if let Some(sync) = self.opened().sync() {
             if let Some(link) = link {
                 sync.set_network_mode(self.drive(), link);
@@ -176,13 +174,7 @@ impl Operator {
             return Ok(());
         }
         let team = self.opened().team()?;
-        match self.limiter() {
-            Some(limiter) => limiter.forget_gone(&team),
-            None => {
-                let before = LimitTable::saved(self.drive().catalog())?;
-                before.without_gone(&team)?.save(self.drive(), &before, Vec::new())
-            }
-        }
+        self.any_limiter()?.forget_gone(&team)
     }
 }
 

@@ -14,6 +14,7 @@ use larder_http::bandwidth::limit_table::LimitTexts;
 use larder_policy::NetworkMode;
 use larder_policy::rules::RulesChange;
 use larder_rest::RestCall;
+use larder_sync::UnsentFiles;
 use larder_sync::conflict::Keep;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -197,16 +198,7 @@ pub struct Unmounted {
     pub ending: Option<u32>,
     /// What the server does not have yet, if the process ends now.
     #[serde(default)]
-    pub unsent: Unsent,
-}
-
-/// Changes that a server does not have yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unsent {
-    pub changes: u64,
-    /// Files with new content, and their total size.
-    pub files: u64,
-    pub bytes: u64,
+    pub unsent: UnsentFiles,
 }
 
 /// One line of an answer.
@@ -300,7 +292,7 @@ mod tests {
             assert_eq!(serde_json::to_string(&request).expect("any path becomes JSON"), line);
             let back: ControlRequest = serde_json::from_str(line).expect("the text is valid JSON");
             assert!(matches!(back, ControlRequest::Umount { dir: there } if there == dir), "{line}");
-            let answer = Unmounted { dir, ending: None, unsent: Unsent::default() };
+            let answer = Unmounted { dir, ending: None, unsent: UnsentFiles::default() };
             assert!(serde_json::to_value(&answer).is_ok_and(|answer| answer["dir"].is_string()), "{line}");
         }
     }

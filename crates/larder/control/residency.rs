@@ -6,6 +6,7 @@ use crate::drive::open_drive::OpenDrive;
 use larder_core::{DrivePath, Result};
 use larder_policy::rules::{Decision, Placement};
 use larder_sync::PathResidency;
+use larder_sync::evictor::Freed;
 use serde::{Deserialize, Serialize};
 
 /// The answer to `larder admin why`.
@@ -41,17 +42,8 @@ pub struct WhyAnswer {
 #[serde(default)]
 pub struct FreeAnswer {
     pub path: String,
-    /// Bytes that were dropped.
-    pub freed_bytes: u64,
-    /// Bytes that stay because other files use them.
-    pub kept_bytes: u64,
-    /// Files that rules keep here.
-    pub pinned_files: u64,
-    /// Files with changes that are not sent yet.
-    pub not_sent_files: u64,
-    /// Files that programs have open for writing.
-    pub open_files: u64,
-    pub fetching_files: u64,
+    #[serde(flatten)]
+    pub freed: Freed,
 }
 
 /// Returns which rule applies to `path`, who set it, and what pinning or freeing the path would change. Works
@@ -98,14 +90,5 @@ fn word(decision: Decision) -> &'static str {
 /// `Invalid` if the drive mirrors no server; `Denied` if the path is pinned; errors of the store.
 pub fn free(opened: &OpenDrive, path: &DrivePath) -> Result<FreeAnswer> {
     let evictor = opened.evictor().ok_or_else(|| not_remote(&path.to_string()))?;
-    let freed = evictor.free(path)?;
-    Ok(FreeAnswer {
-        path: path.to_string(),
-        freed_bytes: freed.freed_bytes,
-        kept_bytes: freed.kept_bytes,
-        pinned_files: freed.pinned_files,
-        not_sent_files: freed.unsent_files,
-        open_files: freed.open_files,
-        fetching_files: freed.fetching_files,
-    })
+    Ok(FreeAnswer { path: path.to_string(), freed: evictor.free(path)? })
 }

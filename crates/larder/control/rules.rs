@@ -40,10 +40,15 @@ pub struct RulesAnswer {
 /// The rules of one device, and where they are stored.
 pub struct RulesEditor<'a> {
     drive: &'a Drive,
-    sync: Option<&'a RemoteSession>,
-    device: Option<Token>,
-    /// Id of another device of the remote server; `None` for this device.
-    id: Option<String>,
+    place: RulesPlace<'a>,
+}
+
+/// Where the rules of a device are stored.
+enum RulesPlace<'a> {
+    /// In this drive.
+    Here(Box<Token>),
+    /// At the server of this mirror. The id is that of another device than this one.
+    There(&'a RemoteSession, Option<&'a str>),
 }
 
 impl<'a> RulesEditor<'a> {
@@ -51,48 +56,40 @@ impl<'a> RulesEditor<'a> {
     ///
     /// # Errors
     /// `NotFound` if there is no such device; `Invalid` if none is given on a drive that mirrors no server.
-    pub fn open(opened: &'a OpenDrive, device: Option<&str>) -> Result<Self> {
-        let sync = opened.sync();
-        let here = match (sync, device) {
-            (Some(_), _) => None,
-            (None, Some(device)) => {
-                let team = opened.team()?;
-                Some(find_device(&team, device)?)
-            }
+    pub fn open(opened: &'a OpenDrive, device: Option<&'a str>) -> Result<Self> {
+        let place = match (opened.sync(), device) {
+            (Some(sync), device) => RulesPlace::There(sync, device),
+            (None, Some(device)) => RulesPlace::Here(Box::new(find_device(&*opened.team()?, device)?)),
             (None, None) => {
                 return Err(Error::invalid(
                     "no device given: choose one with --device ID; `larder access list` lists them",
                 ));
             }
         };
-        Ok(Self { drive: &opened.drive, sync, device: here, id: device.map(str::to_owned) })
+        Ok(Self { drive: &opened.drive, place })
     }
 
     fn read(&self) -> Result<RulesRecord> {
-        match (&self.device, self.sync) {
-            (Some(device), _) => rules::read(self.drive, &device.id),
-            (None, Some(sync)) => sync.origin().rules(self.id.as_deref()),
-            (None, None) => Ok(RulesRecord::default()),
+        match &self.place {
+            RulesPlace::Here(device) => rules::read(self.drive, &device.id),
+            RulesPlace::There(sync, id) => sync.origin().rules(*id),
         }
     }
 
     fn write(&self, was: u64, text: String) -> Result<RulesRecord> {
-        match (&self.device, self.sync) {
-            (Some(device), _) => {
+        match &self.place {
+            RulesPlace::Here(device) => {
                 let update = WireRulesUpdate { text, version: was };
                 rules::set(self.drive, device, update, &RuleAuthor { user: OPERATOR, on: "" })
             }
-            (None, Some(sync)) => match &self.id {
-                None => sync.set_rules(self.drive, was, &text),
-                Some(id) => sync.origin().set_rules(Some(id), was, &text),
-            },
-            (None, None) => Ok(RulesRecord::default()),
+            RulesPlace::There(sync, None) => sync.set_rules(self.drive, was, &text),
+            RulesPlace::There(sync, id) => sync.origin().set_rules(*id, was, &text),
         }
     }
 
     /// Returns the rules. Those of this device are available offline, too.
     pub fn shown(&self) -> Result<RulesAnswer> {
-        let own = self.drive.placements().filter(|_| self.id.is_none() && self.sync.is_some());
+        let own = self.drive.placements().filter(|_| matches!(self.place, RulesPlace::There(_, None)));
         Ok(shown(&own.map_or_else(|| self.read(), |own| Ok(own.current().ruled.clone()))?))
     }
 

@@ -63,7 +63,7 @@ pub struct StatusAnswer {
     pub refuses_changes: Option<String>,
     /// The local folder that a mirror publishes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub published: Option<PublishedAnswer>,
+    pub published: Option<PublishStatus>,
     /// Files that could not be stored, with reasons; `None` if there are none.
     pub not_stored: Option<Vec<String>>,
     /// Says which segments of the log are missing.
@@ -82,20 +82,6 @@ pub struct ServerAnswer {
     pub url: String,
     /// When the mirror last had all of its changes, if that was since the start.
     pub synced: Option<String>,
-}
-
-/// The state of a published folder.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PublishedAnswer {
-    /// All of it was compared with the project since the start.
-    pub complete: bool,
-    /// Bytes of files that were read for that.
-    pub read_bytes: u64,
-    /// Items that the project does not show, because it has others of their names or cannot have them.
-    pub left_out: u64,
-    /// Why the last comparison failed.
-    pub trouble: Option<String>,
 }
 
 /// Changes that a mirror has not sent to its server yet, and what became of others.
@@ -124,13 +110,6 @@ pub struct PushAnswer {
     pub unsent: UnsentChanges,
     /// As in [`StatusAnswer`].
     pub not_stored: Option<Vec<String>>,
-}
-
-impl From<PublishStatus> for PublishedAnswer {
-    fn from(status: PublishStatus) -> Self {
-        let PublishStatus { is_complete, read_bytes, left_out, trouble } = status;
-        Self { complete: is_complete, read_bytes, left_out, trouble }
-    }
 }
 
 /// The state of a path.
@@ -261,7 +240,7 @@ impl Operator {
             }),
             not_sent: self.not_sent()?,
             refuses_changes: self.opened().sync().and_then(RemoteSession::id_trouble),
-            published: self.opened().sync().and_then(RemoteSession::published).map(PublishedAnswer::from),
+            published: self.opened().sync().and_then(RemoteSession::published),
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
             limits: self.limits(None)?,

@@ -10,7 +10,6 @@ use crate::config::recorded::recorded;
 use crate::config::server::ServerSettings;
 use crate::config::shown::shown;
 use crate::control::handlers::{DaemonParts, Operator};
-use crate::control::protocol::Unsent;
 use crate::control::{client, rest, server};
 use crate::drive::mounts::{Mounts, make_mount_point, mount_again, warn_of_abandoned};
 use crate::drive::open_drive::OpenDrive;
@@ -19,7 +18,7 @@ use larder_core::{Error, ErrorKind, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_http::listener::HttpListener;
 use larder_http::tls::{CertificateSource, Tls};
-use larder_sync::PublishSettings;
+use larder_sync::{PublishSettings, UnsentFiles};
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -229,8 +228,8 @@ impl Tasks {
             }
             // Others would get it only when this device mounts the project again.
             match operator.finish() {
-                Ok(Unsent { changes: 0, .. }) => {}
-                Ok(Unsent { changes, files, bytes }) => {
+                Ok(UnsentFiles { changes: 0, .. }) => {}
+                Ok(UnsentFiles { changes, files, bytes }) => {
                     tracing::warn!(changes, files, bytes, "not sent yet; mount the project again to send it");
                 }
                 Err(error) => tracing::error!(%error, "cannot send changes"),

@@ -67,9 +67,11 @@ pub struct PublishSettings {
 }
 
 /// The state of a publication.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct PublishStatus {
     /// The whole folder was compared since the start.
+    #[serde(rename = "complete")]
     pub is_complete: bool,
     /// Bytes of files that were read for their manifests since the start.
     pub read_bytes: u64,

@@ -11,7 +11,8 @@ use std::time::Duration;
 const READ_MAX: usize = 100_000;
 
 /// Changes that the server does not have.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct UnsentFiles {
     /// Their number.
     pub changes: u64,

@@ -14,8 +14,7 @@ use crate::time::local;
 use clap::{Args, ValueEnum};
 use larder_core::{ErrorKind, Result};
 use larder_sync::conflict::Keep;
-use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -69,14 +68,14 @@ impl ConflictsArgs {
         });
         let Some(keep) = self.keep.map(Keep::from) else {
             let all = match synced {
-                Some((pair, path)) => value(&pair.conflicts(&path)),
+                Some((pair, path)) => json!(pair.conflicts(&path)),
                 None => self.list(context, &pairs)?,
             };
             context.show(&all, |all: Vec<ConflictAnswer>| listed(&all))?;
             return Ok(ExitCode::SUCCESS);
         };
         let answer = if let Some((pair, path)) = synced {
-            value(&pair.resolve_conflict(&path, keep)?)
+            json!(pair.resolve_conflict(&path, keep)?)
         } else {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
             let answer = progress::ask(&store, ControlRequest::Conflicts { path, keep: Some(keep) })?;
@@ -102,7 +101,7 @@ impl ConflictsArgs {
         }
         if self.path.is_none() {
             let synced = pairs.iter().flat_map(|pair| pair.conflicts(&pair.local));
-            all.extend(synced.map(|conflict| value(&conflict)));
+            all.extend(synced.map(|conflict| json!(conflict)));
         }
         Ok(Value::Array(all))
     }
@@ -142,10 +141,6 @@ fn with_mount(mut conflict: Value, mount: Option<&Path>) -> Value {
     conflict
 }
 
-fn value(answer: &impl Serialize) -> Value {
-    serde_json::to_value(answer).expect("plain values become JSON")
-}
-
 fn listed(conflicts: &[ConflictAnswer]) -> String {
     if conflicts.is_empty() {
         return "No conflicts\n".to_owned();
@@ -177,7 +172,6 @@ fn whole_paths(conflict: &ConflictAnswer) -> [String; 2] {
 mod tests {
     use super::*;
     use larder_core::Error;
-    use serde_json::json;
 
     #[test]
     fn a_list_without_conflicts_says_so() {

@@ -6,6 +6,7 @@ use crate::control::protocol::ControlRequest;
 use crate::control::residency::FreeAnswer;
 use clap::Args;
 use larder_core::Result;
+use larder_sync::evictor::Freed;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -20,15 +21,15 @@ impl FreeArgs {
     /// Removes the local copy, and prints how much space is free now.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve(&self.path)?;
-        context.answer(&store, ControlRequest::Free { path }, |answer: FreeAnswer| freed(&answer))
+        context.answer(&store, ControlRequest::Free { path }, |answer: FreeAnswer| freed(&answer.freed))
     }
 }
 
 /// Says how much was freed, and why the rest stays.
-fn freed(answer: &FreeAnswer) -> String {
+fn freed(answer: &Freed) -> String {
     let files = [
         (answer.pinned_files, "pinned (`larder admin rules` lists the rule)"),
-        (answer.not_sent_files, "not sent to the server yet"),
+        (answer.unsent_files, "not sent to the server yet"),
         (answer.open_files, "open for writing"),
         (answer.fetching_files, "being fetched (`larder admin cancel` ends that)"),
     ];

@@ -7,7 +7,7 @@ use crate::cli::{escape, progress, target};
 use crate::control::limits::LimitsAnswer;
 use crate::control::protocol::ControlRequest;
 use clap::Args;
-use larder_core::{ErrorKind, Result};
+use larder_core::{Result, existing};
 use larder_http::bandwidth::accounts::LimitedAccount;
 use larder_http::bandwidth::limit_table::LimitTexts;
 use larder_policy::NetworkMode;
@@ -76,7 +76,7 @@ impl LimitArgs {
             is_own: false,
         };
         let request = ControlRequest::Limit { who, limits, link };
-        let mounts = mounts()?;
+        let mounts = existing(target::remotes())?.unwrap_or_default();
         // Scripts expect the limits of one drive.
         if is_plain && context.common.data.is_none() && !context.common.json {
             let others = mounts.iter().map(|(data, _)| data).filter(|data| !sources.contains(data));
@@ -109,14 +109,6 @@ impl LimitArgs {
         let texts = [&self.down, &self.up, &self.total, &self.window, &self.user, &self.device];
         let has_mode = self.offline || self.metered || self.online;
         self.mount.is_none() && !has_mode && texts.into_iter().all(Option::is_none)
-    }
-}
-
-/// Returns the same as [`target::remotes`], or nothing if there is no mount and no published folder.
-fn mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
-    match target::remotes() {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        mounts => mounts,
     }
 }
 

@@ -4,13 +4,12 @@ use super::sync::pairs::SyncPair;
 use crate::cli::context::CliContext;
 use crate::cli::target;
 use crate::control::publication;
-use crate::remote::address::RemoteAddress;
 use crate::remote::credentials::{RegisteredServer, server_of};
 use clap::Args;
 use http::Method;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, Result, existing};
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// End the log-in of this machine at a server
@@ -60,18 +59,11 @@ impl LogoutArgs {
 
 /// Returns the mount points, and the published and synchronised folders, that need the log-in at `url` now.
 fn folders_in_use(context: &CliContext, url: &str) -> Result<Vec<PathBuf>> {
-    let mut remotes = match target::remotes() {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        found => found?,
-    };
+    let mut remotes = existing(target::remotes())?.unwrap_or_default();
     if let Some(data) = &context.common.data {
         remotes.extend(publication::running_in(data).map(|dir| (data.clone(), dir)));
     }
-    let is_there = |data: &Path| {
-        let address = RemoteAddress::read(data).ok().flatten();
-        address.is_some_and(|address| address.server == url)
-    };
-    let remotes = remotes.into_iter().filter(|(data, _)| is_there(data)).map(|(_, dir)| dir);
+    let remotes = remotes.into_iter().filter(|(data, _)| target::mirrors(data, url)).map(|(_, dir)| dir);
     let pairs = SyncPair::all(context).into_iter().filter(|pair| pair.is_running_with(url));
     Ok(remotes.chain(pairs.map(|pair| pair.local)).collect())
 }

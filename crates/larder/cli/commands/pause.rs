@@ -4,7 +4,7 @@
 use super::fetch::ask_mount;
 use crate::cli::context::CliContext;
 use crate::cli::output::count;
-use crate::cli::target::{remote, remotes};
+use crate::cli::target::{for_each_drive, remote, remotes};
 use crate::control::client::decoded;
 use crate::control::fetches::OrderAnswer;
 use crate::control::protocol::{ControlRequest, TransferScope};
@@ -61,7 +61,7 @@ impl TransferSelection {
         };
         let data = context.common.data.clone();
         let mounts = data.map_or_else(remotes, |data| Ok(vec![(data.clone(), data)]))?;
-        let ask = |(data, shown): (PathBuf, PathBuf)| -> Result<()> {
+        for_each_drive(mounts, |(data, shown)| {
             let request = ControlRequest::Order { order, scope: scope.clone() };
             let answer: OrderAnswer = decoded(&ask_mount(context, data.clone(), &request)?)?;
             let done = done(order);
@@ -77,18 +77,9 @@ impl TransferSelection {
             };
             context.print(&line, &answer);
             Ok(())
-        };
-        ask_all(mounts, ask).map(|()| ExitCode::SUCCESS)
+        })?;
+        Ok(ExitCode::SUCCESS)
     }
-}
-
-/// Calls `ask` for each of `mounts`, also if one of them has just ended.
-///
-/// # Errors
-/// The first error.
-fn ask_all<T>(mounts: Vec<T>, ask: impl Fn(T) -> Result<()>) -> Result<()> {
-    let outcomes: Vec<Result<()>> = mounts.into_iter().map(ask).collect();
-    outcomes.into_iter().collect()
 }
 
 fn done(order: FetchOrder) -> &'static str {
@@ -96,22 +87,5 @@ fn done(order: FetchOrder) -> &'static str {
         FetchOrder::Pause => "Paused",
         FetchOrder::Resume => "Resumed",
         FetchOrder::Cancel => "Cancelled",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::cell::RefCell;
-
-    #[test]
-    fn all_mounts_are_asked_if_one_has_ended() {
-        let asked = RefCell::new(Vec::new());
-        let ask = |mount: u32| {
-            asked.borrow_mut().push(mount);
-            if mount == 2 { Err(Error::unavailable("it has ended")) } else { Ok(()) }
-        };
-        ask_all(vec![1, 2, 3], ask).expect_err("one of them has ended");
-        assert_eq!(*asked.borrow(), [1, 2, 3]);
     }
 }

@@ -11,6 +11,7 @@ use crate::control::protocol::ControlRequest;
 use crate::control::status::{PushAnswer, UnsentChanges};
 use clap::Args;
 use larder_core::Result;
+use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl PushArgs {
         let drives = context.resolve_all_on_device(self.path.as_deref())?;
         let timeout = if self.wait { Duration::from_secs(self.timeout) } else { Duration::ZERO };
         let started = tick();
-        let mut all: Option<PushAnswer> = None;
+        let mut all = PushAnswer::default();
         let mounts = target::mounted().unwrap_or_default();
         let are_several = drives.len() > 1;
         target::for_each_drive(drives, |(store, _)| {
@@ -51,15 +52,10 @@ impl PushArgs {
                 Some((_, dir)) => error.about(dir.display()),
                 None => error,
             });
-            let answer = client::decoded(&answer?)?;
-            all = Some(match all.take() {
-                Some(sum) => together(sum, answer),
-                None => answer,
-            });
+            all = together(std::mem::take(&mut all), client::decoded(&answer?)?);
             Ok(())
         })?;
-        let answer = serde_json::to_value(all).expect("plain values become JSON");
-        context.show(&answer, |answer: PushAnswer| text(&answer, context.common.verbose))?;
+        context.show(&json!(all), |answer: PushAnswer| text(&answer, context.common.verbose))?;
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -7,7 +7,6 @@ use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
 use crate::config::{Config, StoreSettings};
 use crate::control::client;
-use crate::control::protocol::ControlRequest;
 use crate::control::status::StatusAnswer;
 use crate::daemon;
 use crate::daemon::run::{DaemonPlan, MountPlan};
@@ -49,8 +48,8 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
             store.data.display()
         )));
     }
-    if let Ok(Some(running)) = client::ask_running(&store, &ControlRequest::Status { path: None }) {
-        return Err(runs_already(&client::decoded(&running)?));
+    if let Ok(Some(running)) = client::status(&store) {
+        return Err(runs_already(&running));
     }
     let plan = DaemonPlan { admin_password: admin_password(), ..plan(context, store, http, mount) };
     daemon::start(plan, options.daemon)

@@ -1,10 +1,10 @@
 //! `larder admin gc`, `scrub`, `rebuild` and `stats`: the upkeep of a data directory.
 
-use super::status::no_server;
+use super::status::ask_server;
 use crate::cli::context::CliContext;
 use crate::cli::output::{self, Fields, count, files, number, size};
 use crate::cli::progress;
-use crate::control::client::{self, decoded};
+use crate::control::client::decoded;
 use crate::control::protocol::{ControlRequest, StoreRequest};
 use crate::control::store::{GcAnswer, RebuildAnswer, Recounted, ScrubAnswer, StatsAnswer};
 use crate::time::local;
@@ -94,8 +94,7 @@ impl StatsArgs {
                 statistics(&stats, verbose)
             });
         }
-        let answer =
-            client::ask_running(&store, &ControlRequest::Metrics)?.ok_or_else(|| no_server(&store))?;
+        let answer = ask_server(&store, &ControlRequest::Metrics)?;
         match answer.as_str() {
             Some(text) if !context.common.json => output::print(text),
             _ => output::print(&format!("{answer}\n")),

@@ -201,8 +201,7 @@ impl TeamServer {
     /// Returns the server that runs for the drive on this machine, if there is one.
     pub fn running(&self) -> Option<RunningServer> {
         let ServerLocation::Here(store) = &self.location else { return None };
-        let answer = client::ask_running(store, &ControlRequest::Status { path: None }).ok()??;
-        let StatusAnswer { url, fingerprint, .. } = client::decoded(&answer).ok()?;
+        let StatusAnswer { url, fingerprint, .. } = client::status(store).ok()??;
         let url = url?.strip_suffix("/dav/home/")?.to_owned();
         Some(RunningServer { url, fingerprint })
     }

@@ -164,12 +164,13 @@ fn store(file: File, entries: &[Entry], now: Timestamp) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::status::{PublishedAnswer, StatusAnswer, UnsentChanges};
+    use crate::control::status::{StatusAnswer, UnsentChanges};
+    use larder_sync::PublishStatus;
 
     #[test]
     fn the_state_of_a_device_is_included() {
         let not_sent = Some(UnsentChanges { changes: 7, ..Default::default() });
-        let published = Some(PublishedAnswer { left_out: 2, ..Default::default() });
+        let published = Some(PublishStatus { left_out: 2, ..Default::default() });
         let status = StatusAnswer { not_sent, published, ..Default::default() };
         let shown = public::fields(&json!(status), &STATUS.split_whitespace().collect::<Vec<_>>());
         assert_eq!((&shown["not_sent"]["changes"], &shown["published"]["left_out"]), (&json!(7), &json!(2)));

@@ -14,7 +14,6 @@ use crate::config::StoreSettings;
 use crate::config::data_directory::holds_drive;
 use crate::config::paths::SERVICE_DATA;
 use crate::control::client;
-use crate::control::protocol::ControlRequest;
 use crate::control::server::{connect, socket_path};
 use crate::control::status::StatusAnswer;
 use crate::drive::mount_table;
@@ -69,8 +68,11 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     findings.extend([server(data), fuse(), open_files()]);
     findings.extend(servers.iter().flat_map(check_server));
     findings.extend(unusable(settings));
-    findings.extend(not_stored(settings));
-    findings.extend(status(settings).and_then(|status| incomplete_log(status.missing_segments)));
+    // A process that does not answer has its own finding above.
+    if let Ok(Some(status)) = client::status(settings) {
+        findings.extend(not_stored(status.not_stored));
+        findings.extend(incomplete_log(status.missing_segments));
+    }
     let mut all = mount_table::on_top()?;
     all.retain(|mount| !is_one || (mount.is_trusted() && mount.source == *data));
     findings.extend(all.iter().map(|mount| check_mount(settings, mount)));
@@ -186,10 +188,8 @@ fn incomplete_log(missing: Option<String>) -> Option<Finding> {
 }
 
 /// Lists files that programs wrote in mounts and that the running process could not store.
-fn not_stored(settings: &StoreSettings) -> Option<Finding> {
-    // A process that does not answer has its own finding above.
-    let files = status(settings)?.not_stored?;
-    let what = format!("{}: free some space, and they are stored automatically", files.join("; "));
+fn not_stored(files: Option<Vec<String>>) -> Option<Finding> {
+    let what = format!("{}: free some space, and they are stored automatically", files?.join("; "));
     Some(Finding { about: "not stored", well: false, what })
 }
 
@@ -233,26 +233,24 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
 /// Asks the process that serves a mount how many entries it hides. Returns `None` if the mount is not
 /// trusted, or if the process does not list it.
 fn hidden_as_reported(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Option<usize> {
-    mount.is_trusted().then_some(())?;
-    let status = status(&StoreSettings { data: mount.source.clone(), ..settings.clone() })?;
+    let status = status_of(settings, mount)?;
     status.mounts.contains(&mount.dir).then_some(())?;
     Some(status.hidden.unwrap_or_default().get(mount.dir.to_str()?).copied().unwrap_or(0))
 }
 
 /// Reports the mount of a server's project that cannot reach its server.
 fn check_connection(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Option<Finding> {
-    mount.is_trusted().then_some(())?;
-    let status = status(&StoreSettings { data: mount.source.clone(), ..settings.clone() })?;
+    let status = status_of(settings, mount)?;
     let dir = mount.dir.display();
     let trouble = status.limits.server_trouble?;
     let what = format!("{dir}: {trouble}: check that the server runs, and the network of this machine");
     Some(Finding { about: "connection", well: false, what })
 }
 
-/// Returns the state of a drive, if a process has it open and answers.
-fn status(settings: &StoreSettings) -> Option<StatusAnswer> {
-    let answer = client::ask_running(settings, &ControlRequest::Status { path: None }).ok()??;
-    client::decoded(&answer).ok()
+/// Returns the state of the drive of a mount, if the mount is trusted and its process answers.
+fn status_of(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Option<StatusAnswer> {
+    mount.is_trusted().then_some(())?;
+    client::status(&StoreSettings { data: mount.source.clone(), ..settings.clone() }).ok()?
 }
 
 fn open_files() -> Finding {

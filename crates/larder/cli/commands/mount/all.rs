@@ -10,8 +10,6 @@ use crate::cli::prompt;
 use crate::clock::tick;
 use crate::config::data_directory::{holds_drive, make_private};
 use crate::control::client;
-use crate::control::protocol::ControlRequest;
-use crate::control::status::StatusAnswer;
 use crate::daemon::ready::Ready;
 use crate::daemon::sd_notify;
 use crate::daemon::signals::{Signals, Wake};
@@ -208,18 +206,13 @@ impl AllProjects<'_> {
     /// Returns true if the server has not received all changes that were made in the mount. They can still be
     /// copied to another place.
     fn has_unsent(&self, mount: &ProjectMount) -> bool {
-        let unsent = || {
-            let data = mount_table::at(&mount.place).ok()??.source;
-            let store = self.context.store_in(Some(data)).ok()?;
-            let answer = match client::ask_running(&store, &ControlRequest::Status { path: None }) {
-                // A stopped process cannot answer, and may have unsent changes.
-                Err(error) => return Some(error.kind() == ErrorKind::Unavailable),
-                Ok(answer) => answer?,
-            };
-            let unsent = client::decoded::<StatusAnswer>(&answer).ok()?.not_sent?;
-            Some(unsent.changes > 0)
-        };
-        unsent().unwrap_or(false)
+        let Ok(Some(mounted)) = mount_table::at(&mount.place) else { return false };
+        let Ok(store) = self.context.store_in(Some(mounted.source)) else { return false };
+        match client::status(&store) {
+            Ok(status) => status.and_then(|status| status.not_sent).is_some_and(|unsent| unsent.changes > 0),
+            // A stopped process cannot answer, and may have unsent changes.
+            Err(error) => error.kind() == ErrorKind::Unavailable,
+        }
     }
 
     /// Saves the list if it has changed.

@@ -7,12 +7,13 @@ use crate::cli::output::{self, count, size};
 use crate::cli::target::absolute;
 use crate::config::StoreSettings;
 use crate::control::client;
-use crate::control::protocol::{ControlRequest, Unmounted, Unsent};
+use crate::control::protocol::{ControlRequest, Unmounted};
 use crate::drive::mount_table::{self, MountEntry};
 use crate::drive::projects_folder::{ProjectsFolder, remove_place};
 use crate::remote::address::RemoteAddress;
 use clap::Args;
 use larder_core::{Error, ErrorKind, Result};
+use larder_sync::UnsentFiles;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -72,7 +73,7 @@ fn again(dir: &Path) -> Result<Option<String>> {
 }
 
 /// Returns what to say about changes that the server does not have.
-fn text(Unsent { changes, files, bytes }: &Unsent) -> String {
+fn text(UnsentFiles { changes, files, bytes }: &UnsentFiles) -> String {
     let what = match files {
         0 => count(*changes, "change"),
         _ => format!("{}, {}", count(*files, "file"), size(*bytes)),
@@ -117,7 +118,7 @@ struct LastProcess {
     /// Its id, if it has said that it ends.
     ending: Option<u32>,
     /// What it has not sent.
-    unsent: Unsent,
+    unsent: UnsentFiles,
 }
 
 impl LastProcess {
@@ -129,7 +130,7 @@ impl LastProcess {
 
 /// Unmounts all projects in `folder`, which are at `dirs`. The process that mounted them ends by itself.
 /// Returns what was not sent.
-fn unmount_all(context: &CliContext, folder: &ProjectsFolder, dirs: &[PathBuf]) -> Result<Unsent> {
+fn unmount_all(context: &CliContext, folder: &ProjectsFolder, dirs: &[PathBuf]) -> Result<UnsentFiles> {
     let mut outcome = Ok(());
     let mut processes = Vec::new();
     for dir in dirs {
@@ -141,9 +142,13 @@ fn unmount_all(context: &CliContext, folder: &ProjectsFolder, dirs: &[PathBuf]) 
     // They end at the same time.
     let ended = processes.iter().map(LastProcess::await_end).fold(Ok(()), Result::and);
     outcome.and(cleared).and(ended)?;
-    let mut all = Unsent::default();
-    for Unsent { changes, files, bytes } in processes.iter().map(|process| process.unsent) {
-        all = Unsent { changes: all.changes + changes, files: all.files + files, bytes: all.bytes + bytes };
+    let mut all = UnsentFiles::default();
+    for UnsentFiles { changes, files, bytes } in processes.iter().map(|process| process.unsent) {
+        all = UnsentFiles {
+            changes: all.changes + changes,
+            files: all.files + files,
+            bytes: all.bytes + bytes,
+        };
     }
     Ok(all)
 }
@@ -155,8 +160,8 @@ fn unmount_all(context: &CliContext, folder: &ProjectsFolder, dirs: &[PathBuf]) 
 /// # Errors
 /// `NotFound` if it is not a mount of Larder; errors from committing what programs wrote, and of
 /// [`client::await_end`].
-pub fn unmount(context: &CliContext, dir: &Path) -> Result<Unsent> {
-    let Some(process) = remove(context, dir)? else { return Ok(Unsent::default()) };
+pub fn unmount(context: &CliContext, dir: &Path) -> Result<UnsentFiles> {
+    let Some(process) = remove(context, dir)? else { return Ok(UnsentFiles::default()) };
     process.await_end()?;
     Ok(process.unsent)
 }
@@ -184,7 +189,7 @@ fn remove(context: &CliContext, dir: &Path) -> Result<Option<LastProcess>> {
             if done.is_err() && mount_table::at(&mount.dir)?.as_ref() == Some(&mount) {
                 return done.map(|()| None);
             }
-            Ok((!is_dead).then_some(LastProcess { store, ending: None, unsent: Unsent::default() }))
+            Ok((!is_dead).then_some(LastProcess { store, ending: None, unsent: UnsentFiles::default() }))
         }
         // The process that has the drive open now did not make this mount, or it has the drive mounted at
         // other places, too, and goes on.

@@ -228,42 +228,26 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
             sources.map(|data| context.store_in(Some(data))).collect::<Result<_>>()?
         }
     };
-    let request = ControlRequest::Status { path: None };
-    let mut dead = Vec::new();
-    let mut statuses: Vec<StatusAnswer> = Vec::new();
+    let mut dead = 0;
+    let mut statuses = Vec::new();
     for store in &stores {
-        if let Some(answer) = ask_unless_dead(store, &request, &mut dead)? {
-            statuses.push(client::decoded(&answer)?);
+        match client::status(store)? {
+            Some(status) => statuses.push(status),
+            None => match mount_table::abandoned(&store.data).len() {
+                0 => return Err(no_server(store)),
+                mounts => dead += mounts,
+            },
         }
     }
-    let text = line::summarise(&statuses, dead.len());
-    let shown = if context.common.json { json!({ "text": text }).to_string() } else { text };
-    output::print(&format!("{shown}\n"));
+    let text = line::summarise(&statuses, dead);
+    context.print(&text, &json!({ "text": text }));
     Ok(ExitCode::SUCCESS)
 }
 
 /// Asks the process that has the drive open. It never opens the drive itself, because that would keep a
 /// server from starting.
-fn ask_server(store: &StoreSettings, request: &ControlRequest) -> Result<Value> {
+pub fn ask_server(store: &StoreSettings, request: &ControlRequest) -> Result<Value> {
     client::ask_running(store, request)?.ok_or_else(|| no_server(store))
-}
-
-/// Does the same as [`ask_server`], but if the process of a mount died, adds the mount to `dead` and returns
-/// `None`.
-fn ask_unless_dead(
-    store: &StoreSettings,
-    request: &ControlRequest,
-    dead: &mut Vec<MountEntry>,
-) -> Result<Option<Value>> {
-    let answer = client::ask_running(store, request)?;
-    if answer.is_none() {
-        let found = mount_table::abandoned(&store.data);
-        if found.is_empty() {
-            return Err(no_server(store));
-        }
-        dead.extend(found);
-    }
-    Ok(answer)
 }
 
 /// Returns the error for a drive that no process has open.

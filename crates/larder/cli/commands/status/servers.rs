@@ -39,17 +39,19 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             |error| Some(with_advice(error)),
             |server| server.check().err().map(|error| with_advice(&error)),
         );
-        let is_of = |data: &PathBuf| {
-            RemoteAddress::read(data).ok().flatten().is_some_and(|address| address.server == url)
-        };
-        let mounts = mounted.iter().filter(|(data, _)| is_of(data)).map(|(_, dir)| dir.clone()).collect();
+        let mounts = mounted
+            .iter()
+            .filter(|(data, _)| target::mirrors(data, &url))
+            .map(|(_, dir)| dir.clone())
+            .collect();
         let of_server = lasting.iter().filter(|mount| mount.url.starts_with(&url));
         let failed = of_server
             .filter_map(|mount| mount.failure.as_ref().map(|why| format!("{}: {why}", mount.dir.display())));
         let failed = failed.collect();
         let folders = devices_folder(&url).and_then(|folder| std::fs::read_dir(folder).ok());
         let folders = folders.into_iter().flatten().flatten().map(|entry| entry.path());
-        let idle = folders.filter(|data| is_of(data) && mounted.iter().all(|(other, _)| other != data));
+        let idle = folders
+            .filter(|data| target::mirrors(data, &url) && mounted.iter().all(|(other, _)| other != data));
         let unsent = idle.filter_map(|data| unsent(context, data)).collect();
         let user = server.ok().map(|server| server.user);
         ServerState { url, user, trouble, mounts, failed, unsent }

@@ -6,12 +6,11 @@ use crate::cli::commands::push::add_changes;
 use crate::cli::output::{Fields, Table, count, duration, files, number, size};
 use crate::control::fetches::{self, CauseAnswer, TransferAnswer, Transfers};
 use crate::control::limits::LimitsAnswer;
-use crate::control::status::{
-    LockAnswer, PathStatus, PublishedAnswer, ServerAnswer, StatusAnswer, StoredPath,
-};
+use crate::control::status::{LockAnswer, PathStatus, ServerAnswer, StatusAnswer, StoredPath};
 use crate::time::local;
 use larder_drive::fetch::Switches;
 use larder_policy::{NetworkMode, TransferState};
+use larder_sync::PublishStatus;
 
 /// The amount of detail that is shown.
 #[derive(Clone, Copy, Debug)]
@@ -81,11 +80,11 @@ fn connection(server: &ServerAnswer, limits: &LimitsAnswer) -> String {
 }
 
 /// Describes the state of a published folder. `is_sent` is true if the server has all changes.
-fn publication(published: &PublishedAnswer, is_sent: bool) -> String {
+fn publication(published: &PublishStatus, is_sent: bool) -> String {
     let state = match &published.trouble {
         Some(trouble) => trouble.clone(),
-        None if published.complete && is_sent => "everything is listed".to_owned(),
-        None if published.complete => "all files are read, but not all are listed yet".to_owned(),
+        None if published.is_complete && is_sent => "everything is listed".to_owned(),
+        None if published.is_complete => "all files are read, but not all are listed yet".to_owned(),
         None => format!("reading files, {} so far", size(published.read_bytes)),
     };
     match published.left_out {
@@ -287,7 +286,7 @@ mod tests {
     #[test]
     fn a_folder_is_published_once_all_changes_are_sent() {
         let shown = |changes| {
-            let published = Some(PublishedAnswer { complete: true, ..PublishedAnswer::default() });
+            let published = Some(PublishStatus { is_complete: true, ..PublishStatus::default() });
             let not_sent = Some(UnsentChanges { changes, ..UnsentChanges::default() });
             drive(&StatusAnswer { published, not_sent, ..StatusAnswer::default() }, SHORT)
         };

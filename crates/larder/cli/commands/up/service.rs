@@ -7,7 +7,6 @@ use crate::cli::systemd::{SERVICE, Unit};
 use crate::config::SYSTEM_FILE;
 use crate::config::paths::{SERVICE_DATA, holds_drive};
 use crate::control::client;
-use crate::control::protocol::ControlRequest;
 use crate::control::status::StatusAnswer;
 use larder_core::{Error, Result};
 use larder_http::tls::self_signed;
@@ -96,8 +95,7 @@ fn configure(listen: Option<SocketAddr>, tried: &Path) -> Result<()> {
 /// Returns the address of the running service. Links that are made there begin with it.
 fn address(context: &CliContext) -> Option<String> {
     let store = context.store_in(Some(SERVICE_DATA.into())).ok()?;
-    let answer = client::ask_running(&store, &ControlRequest::Status { path: None }).ok()??;
-    let url = client::decoded::<StatusAnswer>(&answer).ok()?.url?;
+    let url = client::status(&store).ok()??.url?;
     url.strip_suffix("/dav/home/").map(str::to_owned)
 }
 
@@ -132,10 +130,8 @@ fn check_unused(place: &Path) -> Result<()> {
 /// Ends the process that has the drive open, and waits until all its data is durable.
 fn stop(context: &CliContext, data: &Path) -> Result<()> {
     let store = context.store_in(Some(data.to_path_buf()))?;
-    let Some(answer) = client::ask_running(&store, &ControlRequest::Status { path: None })? else {
-        return client::await_end(&store, None);
-    };
-    let process = client::decoded::<StatusAnswer>(&answer)?.pid;
+    let Some(status) = client::status(&store)? else { return client::await_end(&store, None) };
+    let process = status.pid;
     if let Some(pid) = process.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
         // The owner of the folder can answer with the id of any process.
         let owner = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.uid()).ok();
