@@ -238,17 +238,4 @@ impl Engine {
             .map(Some)
             .ok_or_else(|| Error::corrupt(format!("invalid index entry of quarantined chunk {id}")))
     }
-
-    /// Reads the quarantined chunk `id` at `location` again, and stores it again if it is intact. Returns
-    /// true if the record at `location` is no longer needed. Returns false if the record may still be intact,
-    /// because it cannot be read now or the disk is full.
-    pub(crate) fn recheck_quarantined(&self, id: &ChunkId, location: RecordLocation) -> Result<bool> {
-        match self.read_chunk(id, location) {
-            Ok(body) => match self.put_chunk(&self.leases.start(), id, &body) {
-                Err(error) if error.kind().is_full() => Ok(false),
-                put => put.map(|_| true),
-            },
-            Err(error) => Ok(matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound)),
-        }
-    }
 }

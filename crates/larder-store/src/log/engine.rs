@@ -327,6 +327,11 @@ impl Engine {
         }
     }
 
+    /// Returns the approximate length of the log in bytes. This is cheap.
+    pub(crate) fn log_bytes(&self) -> Result<u64> {
+        self.segments.bytes(self.appender.end())
+    }
+
     /// Returns the index.
     ///
     /// # Errors

@@ -42,11 +42,11 @@ mod verified_records;
 pub use appender::SyncStats;
 pub use disk::Disk;
 pub use io_trace::{IoEvent, IoOperation, IoTrace};
-pub use maintenance::collect::{GcStats, Mark, Pace};
+pub use maintenance::access::Pace;
+pub use maintenance::collect::Mark;
 pub use maintenance::evict::{Evicted, EvictionTarget};
-pub use maintenance::scrub::ScrubStats;
 pub use settings::{LogParts, LogSettings};
-pub use stats::{SegmentStats, Stats};
+pub use stats::{GcStats, ScrubStats, SegmentStats, Stats};
 
 use crate::chunks::{ChunkStore, Lease, Leases, Put, must_fit};
 use crate::lru_clock::LruClock;
@@ -54,7 +54,9 @@ use bytes::Bytes;
 use disk::DataDirLock;
 use engine::Engine;
 use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp};
+use maintenance::access::Maintenance;
 use maintenance::evict::EvictionScope;
+use maintenance::{collect, evict, scrub};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::path::Path;
@@ -139,7 +141,7 @@ impl LogStore {
     /// Returns errors of [`LogStore::check_complete`] and of `mark`; then nothing was deleted. After an error
     /// of the disk, the work done so far remains.
     pub fn collect(&self, mark: impl FnOnce(Mark<'_>) -> Result<u64>, pace: Pace<'_>) -> Result<GcStats> {
-        self.engine.collect(mark, pace)
+        collect::collect(&Maintenance::begin_deleting(&self.engine)?, mark, pace)
     }
 
     /// Runs `store`, which needs `len` bytes. If the disk is full, waits for garbage collections as long as
@@ -176,7 +178,13 @@ impl LogStore {
         mark: impl FnOnce(Mark<'_>) -> Result<u64>,
         go_on: &dyn Fn() -> bool,
     ) -> Result<Evicted> {
-        self.engine.evict(EvictionScope::Oldest(target), recent, mark, go_on)
+        evict::evict(
+            &Maintenance::begin_deleting(&self.engine)?,
+            EvictionScope::Oldest(target),
+            recent,
+            mark,
+            go_on,
+        )
     }
 
     /// Deletes the chunks in `chunks` that `mark` does not report and no lease protects, and compacts where
@@ -191,7 +199,13 @@ impl LogStore {
         mark: impl FnOnce(Mark<'_>) -> Result<u64>,
         go_on: &dyn Fn() -> bool,
     ) -> Result<Evicted> {
-        self.engine.evict(EvictionScope::Only(chunks), recent, mark, go_on)
+        evict::evict(
+            &Maintenance::begin_deleting(&self.engine)?,
+            EvictionScope::Only(chunks),
+            recent,
+            mark,
+            go_on,
+        )
     }
 
     /// Checks that the index reflects every record that was ever in the log. Garbage collection must not rely
@@ -209,7 +223,7 @@ impl LogStore {
     /// # Errors
     /// Returns errors of the index. Read errors of the disk count as damage.
     pub fn scrub(&self, pace: Pace<'_>) -> Result<ScrubStats> {
-        self.engine.scrub(pace)
+        scrub::scrub(&mut Maintenance::begin(&self.engine), pace)
     }
 
     /// Builds a new index from the log, with the same content as the old one. Reads and writes continue
@@ -219,13 +233,13 @@ impl LogStore {
     /// `Corrupt` if the log has damaged records or lacks segments, because the current index may still have
     /// their content; and errors of the disk. After an error the old index stays in use.
     pub fn rebuild(&self) -> Result<()> {
-        self.engine.rebuild(false)
+        Maintenance::begin(&self.engine).rebuild(false)
     }
 
     /// Builds a new index from the readable part of the log and what the old index has of the rest. Accepts
     /// the loss of everything else: from then on the index counts as complete.
     pub fn rebuild_accepting_loss(&self) -> Result<()> {
-        self.engine.rebuild(true)
+        Maintenance::begin(&self.engine).rebuild(true)
     }
 
     /// Says which segments of the log are missing, or returns `None`. The store has opened without them,
@@ -236,13 +250,13 @@ impl LogStore {
 
     /// Returns statistics of the store. Reads the whole index.
     pub fn stats(&self) -> Result<Stats> {
-        self.engine.stats()
+        stats::stats(&self.engine)
     }
 
     /// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the
     /// history of their indexes.
     pub fn digest(&self) -> Result<[u8; 32]> {
-        self.engine.digest()
+        stats::digest(&self.engine)
     }
 
     /// Returns how often the log was synced since the store was opened.

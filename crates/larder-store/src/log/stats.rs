@@ -1,9 +1,10 @@
-//! Statistics of an open store. Each call reads the whole index, so no request of a client should need them.
+//! Statistics of an open store and of its maintenance. Each call reads the whole index, so no request of a
+//! client should need them.
 
 use super::appender::SyncStats;
 use super::engine::Engine;
 use super::slot::{CHUNK, QUARANTINED, Slot};
-use larder_core::{Result, existing};
+use larder_core::{ChunkId, Result, existing};
 use std::collections::BTreeMap;
 
 /// Statistics of one segment.
@@ -40,47 +41,99 @@ pub struct Stats {
     pub syncs: SyncStats,
 }
 
-impl Engine {
-    /// Counts the contents of the store. Reads the whole index.
-    pub(crate) fn stats(&self) -> Result<Stats> {
-        let mut stats = Stats { syncs: self.appender.sync_stats(), ..Stats::default() };
-        let mut used: BTreeMap<u32, u64> = BTreeMap::new();
-        self.each_slot(&[CHUNK], |_, slot| {
-            if let Slot::Chunk(location) = Slot::decode(&slot)? {
-                let bytes = location.record_bytes();
-                stats.chunks += 1;
-                stats.plain_bytes += u64::from(location.raw_len);
-                stats.stored_bytes += bytes;
-                *used.entry(location.position.segment()).or_default() += bytes;
-            }
-            Ok(())
-        })?;
-        self.each_slot(&[QUARANTINED], |_, _| {
-            stats.quarantined += 1;
-            Ok(())
-        })?;
-        let end = self.appender.end();
-        for number in self.segments.numbers() {
-            // A compaction may have deleted it since.
-            let Some(bytes) = existing(self.segments.length(number, end))? else { continue };
-            stats.log_bytes += bytes;
-            let chunk_bytes = used.get(&number).copied().unwrap_or(0);
-            stats.segments.push(SegmentStats { number, bytes, chunk_bytes });
-        }
-        stats.memtable_bytes = self.tables.read().all().map(|table| table.bytes() as u64).sum();
-        stats.checkpoints = self.superblock.lock().generation;
-        Ok(stats)
-    }
+/// The result of a collection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GcStats {
+    /// Number of deleted chunks.
+    pub chunks: u64,
+    /// Bytes that they occupied.
+    pub chunk_bytes: u64,
+    /// Number of segments that were compacted and deleted.
+    pub segments: u64,
+    /// Bytes that these segments occupied.
+    pub segment_bytes: u64,
+    /// Bytes of live records that were moved out of them.
+    pub moved_bytes: u64,
+    /// Number of manifest pages that could not be read. If there are any, no chunk is deleted, because such a
+    /// page may list it.
+    pub unread_pages: u64,
+    /// Number of bytes that have to become free before more can be compacted; 0 if nothing waits for that.
+    /// Only a garbage collection determines it, not an eviction.
+    pub lacking_bytes: u64,
+}
 
-    /// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the
-    /// history of their indexes.
-    pub(crate) fn digest(&self) -> Result<[u8; 32]> {
-        let mut hasher = blake3::Hasher::new();
-        self.each_slot(&[], |key, slot| {
-            hasher.update(&(key.len() as u32).to_le_bytes()).update(&key);
-            hasher.update(&(slot.len() as u32).to_le_bytes()).update(&slot);
-            Ok(())
-        })?;
-        Ok(*hasher.finalize().as_bytes())
+impl GcStats {
+    /// Returns the number of bytes by which compaction shortened the log.
+    pub fn freed_bytes(&self) -> u64 {
+        self.segment_bytes.saturating_sub(self.moved_bytes)
     }
+}
+
+/// The result of a scrub.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScrubStats {
+    /// Number of intact chunks.
+    pub chunks: u64,
+    /// Number of bytes read.
+    pub bytes: u64,
+    /// Chunks that are damaged or that the disk cannot read, also if an earlier scrub has found them. Putting
+    /// one again repairs it, and so does a later scrub that can read it.
+    pub damaged: Vec<ChunkId>,
+    /// Number of chunks that could not be checked because of a problem of this machine, such as too many open
+    /// files.
+    pub unreadable: u64,
+    /// Number of other damaged records.
+    pub damaged_records: u64,
+    /// Number of index entries that only damaged records contained, and that were appended again from the
+    /// index.
+    pub restated: u64,
+    /// Number of index entries that only damaged records contained, and that could not be recovered. If
+    /// nothing could be, this is at least the number of these records.
+    pub lost: u64,
+    /// Says which segments are missing; `None` if nothing was lost with them. Their chunks count as damaged,
+    /// and their metadata like that of damaged records.
+    pub missing_segments: Option<String>,
+}
+
+/// Counts the contents of the store. Reads the whole index.
+pub(crate) fn stats(engine: &Engine) -> Result<Stats> {
+    let mut stats = Stats { syncs: engine.appender.sync_stats(), ..Stats::default() };
+    let mut used: BTreeMap<u32, u64> = BTreeMap::new();
+    engine.each_slot(&[CHUNK], |_, slot| {
+        if let Slot::Chunk(location) = Slot::decode(&slot)? {
+            let bytes = location.record_bytes();
+            stats.chunks += 1;
+            stats.plain_bytes += u64::from(location.raw_len);
+            stats.stored_bytes += bytes;
+            *used.entry(location.position.segment()).or_default() += bytes;
+        }
+        Ok(())
+    })?;
+    engine.each_slot(&[QUARANTINED], |_, _| {
+        stats.quarantined += 1;
+        Ok(())
+    })?;
+    let end = engine.appender.end();
+    for number in engine.segments.numbers() {
+        // A compaction may have deleted it since.
+        let Some(bytes) = existing(engine.segments.length(number, end))? else { continue };
+        stats.log_bytes += bytes;
+        let chunk_bytes = used.get(&number).copied().unwrap_or(0);
+        stats.segments.push(SegmentStats { number, bytes, chunk_bytes });
+    }
+    stats.memtable_bytes = engine.tables.read().all().map(|table| table.bytes() as u64).sum();
+    stats.checkpoints = engine.superblock.lock().generation;
+    Ok(stats)
+}
+
+/// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the
+/// history of their indexes.
+pub(crate) fn digest(engine: &Engine) -> Result<[u8; 32]> {
+    let mut hasher = blake3::Hasher::new();
+    engine.each_slot(&[], |key, slot| {
+        hasher.update(&(key.len() as u32).to_le_bytes()).update(&key);
+        hasher.update(&(slot.len() as u32).to_le_bytes()).update(&slot);
+        Ok(())
+    })?;
+    Ok(*hasher.finalize().as_bytes())
 }

@@ -1,202 +1,238 @@
-//! Compaction: finds the live records of a segment and appends them to the log again. `collect` deletes the
-//! segment.
+//! Compaction: appends the live records of sparse segments to the log again, and deletes the segments.
 //!
 //! A chunk record is live if the index points to it. An edit is live if its key still has the value that it
 //! set. A deletion (tombstone) is live as long as an older segment may contain a value for the key.
 
-use super::collect::Pace;
-use crate::kv::WriteBatch;
-use crate::log::engine::Engine;
-use crate::log::format::edits::{self, Edit};
+use super::access::{MOVE_BATCH_BYTES, Maintenance, OwnedEdit, Pace};
+use crate::log::format::edits;
 use crate::log::format::position::LogPosition;
-use crate::log::format::record::{HEADER_BYTES, Header, RecordKind};
+use crate::log::format::record::{Header, RecordKind};
 use crate::log::record_reader::RecordReader;
-use crate::log::slot::{self, RecordLocation, Slot};
-use larder_core::Result;
+use crate::log::slot::RecordLocation;
+use crate::log::stats::GcStats;
+use larder_core::{Result, chunker};
+use std::collections::BTreeMap;
 
-/// The approximate size of a batch of moved edits. Each batch is moved under one lock.
-pub(crate) const MOVE_BATCH_BYTES: usize = 64 << 10;
-
-/// An owned [`Edit`].
-pub(crate) type OwnedEdit = (Vec<u8>, Option<Vec<u8>>);
-
-impl Engine {
-    /// Returns the approximate number of live bytes in segment `number`, or `None` if it is damaged or cannot
-    /// be read. `oldest` is true for the first segment of the log.
-    pub(crate) fn live_bytes(&self, number: u32, oldest: bool, pace: Pace<'_>) -> Result<Option<u64>> {
-        let mut used = 0;
-        let whole = self.each_record(number, pace, |header, payload| {
-            used += match header.kind {
-                RecordKind::Chunk if self.is_current(header)? => u64::from(header.record_bytes()),
-                RecordKind::Chunk | RecordKind::Commit => 0,
-                // Live edits shrink like the rest of their record, also when they are moved.
-                RecordKind::Meta => {
-                    let (_, plain_bytes) = self.live_edits(header, payload, oldest)?;
-                    plain_bytes as u64 * u64::from(header.stored_len) / u64::from(header.raw_len.max(1))
-                }
-            };
-            Ok(true)
-        })?;
-        Ok(whole.then_some(used))
-    }
-
-    /// Appends the live records of segment `number` to the log again. Returns their size in bytes, or `None`
-    /// if the segment is damaged or cannot be read and must not be deleted.
-    pub(crate) fn move_live(&self, number: u32, oldest: bool, pace: Pace<'_>) -> Result<Option<u64>> {
-        let mut moved = 0;
-        let mut waiting = Vec::new();
-        let mut waiting_bytes = 0;
-        let whole = self.each_record(number, pace, |header, payload| {
-            match header.kind {
-                RecordKind::Chunk if self.is_current(header)? => {
-                    let payload = self.segments.payload(header.position, header.stored_len);
-                    let whole = payload.ok().filter(|bytes| crc32c::crc32c(bytes) == header.payload_crc);
-                    let Some(payload) = whole else { return Ok(false) };
-                    moved += self.move_chunk(header, &payload)?;
-                }
-                RecordKind::Chunk if self.quarantined_at(&header.id)?.is_some() => {
-                    return self.recheck_quarantined(&header.id, RecordLocation::from_header(header));
-                }
-                RecordKind::Chunk | RecordKind::Commit => {}
-                RecordKind::Meta => {
-                    let (edits, bytes) = self.live_edits(header, payload, oldest)?;
-                    waiting.extend(edits.into_iter().map(|edit| (RecordLocation::from_header(header), edit)));
-                    waiting_bytes += bytes;
-                }
-            }
-            if waiting_bytes >= MOVE_BATCH_BYTES {
-                moved += self.move_edits(std::mem::take(&mut waiting))?;
-                waiting_bytes = 0;
-            }
-            Ok(true)
-        })?;
-        moved += self.move_edits(waiting)?;
-        Ok(whole.then_some(moved))
-    }
-
-    /// Calls `visit` for each record until it returns false, with the plain payload of META records. Returns
-    /// true if the segment is intact and was read to its end. A segment that cannot be read now may still be
-    /// intact.
-    fn each_record(
-        &self,
-        number: u32,
-        pace: Pace<'_>,
-        mut visit: impl FnMut(&Header, &[u8]) -> Result<bool>,
-    ) -> Result<bool> {
-        let begin = LogPosition::first_in(number);
-        let mut records = RecordReader::open(&self.segments, begin..LogPosition::MAX)?;
-        while !records.at_end() {
-            let Ok(Some(header)) = records.header() else { return Ok(false) };
-            let mut plain = Vec::new();
-            if header.kind == RecordKind::Meta {
-                let Ok(Some(payload)) = records.payload(&header) else { return Ok(false) };
-                plain = self.codec.decode_meta(header.flags, header.raw_len, payload)?;
-            }
-            if !visit(&header, &plain)? {
-                return Ok(false);
-            }
-            pace(header.record_bytes().into());
-            records.skip(&header);
-        }
-        Ok(true)
-    }
-
-    /// Returns true if the index points to this CHUNK record.
-    pub(crate) fn is_current(&self, header: &Header) -> Result<bool> {
-        Ok(self
-            .slot(&slot::chunk_key(&header.id))?
-            .is_some_and(|slot| slot == RecordLocation::from_header(header).chunk_slot()))
-    }
-
-    fn live_edits(&self, header: &Header, plain: &[u8], oldest: bool) -> Result<(Vec<OwnedEdit>, usize)> {
-        let mut used = Vec::new();
-        let mut bytes = 0;
-        for edit in edits::decode(plain)?.edits {
-            let current = self.slot(edit.0)?;
-            if (edit.1.is_some() || !oldest)
-                && self.is_live(edit, current.as_deref(), RecordLocation::from_header(header))?
-            {
-                bytes += edit.0.len() + edit.1.map_or(0, <[u8]>::len) + EDIT_BYTES;
-                used.push((edit.0.to_vec(), edit.1.map(<[u8]>::to_vec)));
-            }
-        }
-        Ok((used, bytes))
-    }
-
-    /// Appends the chunk record of `header` again if the index still points to it. Returns the number of
-    /// bytes.
-    ///
-    /// # Errors
-    /// `NoSpace`, and other errors of the disk and the index.
-    pub(crate) fn move_chunk(&self, header: &Header, payload: &[u8]) -> Result<u64> {
-        self.wait_for_memtable()?;
-        let key = slot::chunk_key(&header.id);
-        let mut log = self.appender.lock()?;
-        // The chunk was deleted, or quarantined and put again, after it was looked up.
-        if !self.is_current(header)? {
-            return Ok(0);
-        }
-        // Unlike a new chunk, this frees more space than it takes, because the old segment will be deleted.
-        let moved = self.reserve.with_reserve(|| log.chunk(*header, payload))?;
-        self.apply_slots(log, [(key, Some(RecordLocation::from_header(&moved).chunk_slot()))]);
-        Ok(moved.record_bytes().into())
-    }
-
-    /// Appends the edits that are still live again. Each comes with the location of its record. Returns the
-    /// number of bytes.
-    ///
-    /// # Errors
-    /// `NoSpace`, and other errors of the disk and the index.
-    pub(crate) fn move_edits(&self, waiting: Vec<(RecordLocation, OwnedEdit)>) -> Result<u64> {
-        if waiting.is_empty() {
-            return Ok(0);
-        }
-        self.wait_for_memtable()?;
-        let mut log = self.appender.lock()?;
-        let mut edits = Vec::with_capacity(waiting.len());
-        for (place, (key, value)) in waiting {
-            let current = self.slot(&key)?;
-            if self.is_live((&key, value.as_deref()), current.as_deref(), place)? {
-                edits.push((key, value));
-            }
-        }
-        if edits.is_empty() {
-            return Ok(0);
-        }
-        let batch = WriteBatch { edits, changes: Vec::new() };
-        let payloads = self.payloads(&batch)?;
-        let headers = self.append_batch(&mut log, &payloads)?;
-        let mut tables = self.tables.write();
-        let mut edits = batch.edits.into_iter();
-        for (header, payload) in headers.iter().zip(&payloads) {
-            for (key, value) in edits.by_ref().take(payload.edits) {
-                // The index already has the short values. A long value has a new position.
-                match value {
-                    Some(value) if edits::is_long(&value) => {
-                        tables.active.set(key, Some(self.codec.slot(header, &value)));
-                    }
-                    value => tables.active.count_reappended(&key, &value.unwrap_or_default()),
-                }
-            }
-        }
-        let full = tables.active.replay_bytes() >= self.settings.memtable_bytes;
-        drop(tables);
-        let bytes =
-            headers.iter().map(|header| u64::from(header.record_bytes())).sum::<u64>() + HEADER_BYTES as u64;
-        self.appended(log, full);
-        Ok(bytes)
-    }
-
-    /// Returns true if the index still has what `edit` set in the record at `place`.
-    fn is_live(&self, edit: Edit<'_>, current: Option<&[u8]>, place: RecordLocation) -> Result<bool> {
-        let Some(current) = current else { return Ok(edit.1.is_none()) };
-        Ok(match (edit.1, Slot::decode(current)?) {
-            (Some(_), Slot::Pointer(now)) => now == place,
-            (Some(value), now) => self.codec.value(now)?.is_some_and(|now| now == value),
-            (None, _) => false,
-        })
-    }
-}
-
+/// A segment is compacted if less than this share of it is live.
+pub(crate) const COMPACT_BELOW_PERCENT: u64 = 60;
+/// The same on a full disk, until a chunk fits again: then space matters more than the writes that free it.
+const COMPACT_IF_FULL_PERCENT: u64 = 90;
 /// The number of bytes that an edit takes in a record besides its key and value.
 const EDIT_BYTES: usize = 6;
+
+/// Compacts sparse segments until `go_on` returns false. `used` has the bytes of the live chunks in each
+/// segment. On a full disk, goes on with less sparse ones until a chunk of the maximum size fits.
+///
+/// # Errors
+/// Returns errors of the disk. The work done so far remains.
+pub(crate) fn compact_emptied(
+    log: &Maintenance<'_>,
+    used: &BTreeMap<u32, u64>,
+    collected: &mut GcStats,
+    pace: Pace<'_>,
+    go_on: &dyn Fn() -> bool,
+) -> Result<()> {
+    // Later segments contain the records that are moved from now on.
+    let end = log.end().segment();
+    // Counted and not measured again, because some file systems free the space of a deleted file later.
+    let enough_bytes = collected.freed_bytes() + log.reserve.lacking_bytes(chunker::MAX_BYTES as u64)?;
+    for below_percent in [COMPACT_BELOW_PERCENT, COMPACT_IF_FULL_PERCENT] {
+        for number in sparse_segments(log, end, used, below_percent)? {
+            let is_usual = below_percent == COMPACT_BELOW_PERCENT;
+            if !go_on() || (!is_usual && collected.freed_bytes() >= enough_bytes) {
+                return Ok(());
+            }
+            let free_bytes = log.reserve.bytes_for_moves()?;
+            if used.get(&number).is_some_and(|bytes| *bytes > free_bytes) {
+                // It does not fit, so reading the segment would be useless.
+                continue;
+            }
+            match compact(log, number, below_percent, collected, pace) {
+                // It stays. Another one may need less space, or no checkpoint.
+                Err(error) if error.kind().is_full() => {
+                    tracing::debug!(%error, segment = number, "segment not compacted");
+                }
+                compacted => compacted?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns how many more bytes have to be free before the emptiest segment that stayed can be compacted,
+/// or 0 if none stayed for lack of space. `used` is the same as for [`compact_emptied`].
+pub(crate) fn lacking_for_compaction(log: &Maintenance<'_>, used: &BTreeMap<u32, u64>) -> Result<u64> {
+    let free_bytes = log.reserve.bytes_for_moves()?;
+    let end = log.end().segment();
+    for number in sparse_segments(log, end, used, COMPACT_BELOW_PERCENT)? {
+        if used.get(&number).is_some_and(|bytes| *bytes > free_bytes) {
+            // The length of the whole segment is enough, regardless of the metadata in it.
+            return Ok(log.segments.file(number)?.len()?.saturating_sub(free_bytes));
+        }
+    }
+    Ok(0)
+}
+
+/// Returns the segments before `end` of which live chunks take less than `below_percent`. The emptiest
+/// come first: they free the most space for the least writing, which matters on a full disk.
+fn sparse_segments(
+    log: &Maintenance<'_>,
+    end: u32,
+    used: &BTreeMap<u32, u64>,
+    below_percent: u64,
+) -> Result<Vec<u32>> {
+    let mut found = Vec::new();
+    for number in log.segments.numbers().into_iter().filter(|number| *number < end) {
+        let size = log.segments.file(number)?.len()?;
+        let share = used.get(&number).copied().unwrap_or(0) * 100 / size.max(1);
+        if share < below_percent {
+            found.push((share, number));
+        }
+    }
+    found.sort_unstable();
+    Ok(found.into_iter().map(|(_, number)| number).collect())
+}
+
+/// Moves the live records out of segment `number` and deletes it, if less than `below_percent` of it is
+/// live and the disk has space for the move.
+fn compact(
+    log: &Maintenance<'_>,
+    number: u32,
+    below_percent: u64,
+    collected: &mut GcStats,
+    pace: Pace<'_>,
+) -> Result<()> {
+    if log.kept.lock().contains(&number) {
+        return Ok(());
+    }
+    let size = log.segments.file(number)?.len()?;
+    // A missing segment may be older, and may come back.
+    let oldest = log.segments.numbers().first() == Some(&number) && log.segments.missing().is_empty();
+    let moved = match live_bytes(log, number, oldest, pace)? {
+        Some(used) => {
+            if used * 100 / size.max(1) >= below_percent {
+                return Ok(());
+            }
+            log.checkpoint_after(number)?;
+            // A move that does not fit would only take the last space of the disk.
+            if used > log.reserve.bytes_for_moves()? {
+                return Ok(());
+            }
+            move_live(log, number, oldest, pace)?.or_else(|| {
+                // Otherwise each collection would move the live records again.
+                log.kept.lock().insert(number);
+                None
+            })
+        }
+        None => None,
+    };
+    let Some(moved) = moved else {
+        tracing::warn!(segment = number, "damaged segment not compacted");
+        return Ok(());
+    };
+    log.remove_segment(number)?;
+    collected.segments += 1;
+    collected.segment_bytes += size;
+    collected.moved_bytes += moved;
+    Ok(())
+}
+
+/// Returns the approximate number of live bytes in segment `number`, or `None` if it is damaged or cannot
+/// be read. `oldest` is true for the first segment of the log.
+fn live_bytes(log: &Maintenance<'_>, number: u32, oldest: bool, pace: Pace<'_>) -> Result<Option<u64>> {
+    let mut used = 0;
+    let whole = each_record(log, number, pace, |header, payload| {
+        used += match header.kind {
+            RecordKind::Chunk if log.is_current(header)? => u64::from(header.record_bytes()),
+            RecordKind::Chunk | RecordKind::Commit => 0,
+            // Live edits shrink like the rest of their record, also when they are moved.
+            RecordKind::Meta => {
+                let (_, plain_bytes) = live_edits(log, header, payload, oldest)?;
+                plain_bytes as u64 * u64::from(header.stored_len) / u64::from(header.raw_len.max(1))
+            }
+        };
+        Ok(true)
+    })?;
+    Ok(whole.then_some(used))
+}
+
+/// Appends the live records of segment `number` to the log again. Returns their size in bytes, or `None`
+/// if the segment is damaged or cannot be read and must not be deleted.
+fn move_live(log: &Maintenance<'_>, number: u32, oldest: bool, pace: Pace<'_>) -> Result<Option<u64>> {
+    let mut moved = 0;
+    let mut waiting = Vec::new();
+    let mut waiting_bytes = 0;
+    let whole = each_record(log, number, pace, |header, payload| {
+        match header.kind {
+            RecordKind::Chunk if log.is_current(header)? => {
+                let payload = log.segments.payload(header.position, header.stored_len);
+                let whole = payload.ok().filter(|bytes| crc32c::crc32c(bytes) == header.payload_crc);
+                let Some(payload) = whole else { return Ok(false) };
+                moved += log.move_chunk(header, &payload)?;
+            }
+            RecordKind::Chunk if log.quarantined_at(&header.id)?.is_some() => {
+                return log.recheck_quarantined(&header.id, RecordLocation::from_header(header));
+            }
+            RecordKind::Chunk | RecordKind::Commit => {}
+            RecordKind::Meta => {
+                let (edits, bytes) = live_edits(log, header, payload, oldest)?;
+                waiting.extend(edits.into_iter().map(|edit| (RecordLocation::from_header(header), edit)));
+                waiting_bytes += bytes;
+            }
+        }
+        if waiting_bytes >= MOVE_BATCH_BYTES {
+            moved += log.move_edits(std::mem::take(&mut waiting))?;
+            waiting_bytes = 0;
+        }
+        Ok(true)
+    })?;
+    moved += log.move_edits(waiting)?;
+    Ok(whole.then_some(moved))
+}
+
+/// Calls `visit` for each record until it returns false, with the plain payload of META records. Returns
+/// true if the segment is intact and was read to its end. A segment that cannot be read now may still be
+/// intact.
+fn each_record(
+    log: &Maintenance<'_>,
+    number: u32,
+    pace: Pace<'_>,
+    mut visit: impl FnMut(&Header, &[u8]) -> Result<bool>,
+) -> Result<bool> {
+    let begin = LogPosition::first_in(number);
+    let mut records = RecordReader::open(log.segments, begin..LogPosition::MAX)?;
+    while !records.at_end() {
+        let Ok(Some(header)) = records.header() else { return Ok(false) };
+        let mut plain = Vec::new();
+        if header.kind == RecordKind::Meta {
+            let Ok(Some(payload)) = records.payload(&header) else { return Ok(false) };
+            plain = log.codec.decode_meta(header.flags, header.raw_len, payload)?;
+        }
+        if !visit(&header, &plain)? {
+            return Ok(false);
+        }
+        pace(header.record_bytes().into());
+        records.skip(&header);
+    }
+    Ok(true)
+}
+
+fn live_edits(
+    log: &Maintenance<'_>,
+    header: &Header,
+    plain: &[u8],
+    oldest: bool,
+) -> Result<(Vec<OwnedEdit>, usize)> {
+    let mut used = Vec::new();
+    let mut bytes = 0;
+    for edit in edits::decode(plain)?.edits {
+        let current = log.slot(edit.0)?;
+        if (edit.1.is_some() || !oldest)
+            && log.is_live(edit, current.as_deref(), RecordLocation::from_header(header))?
+        {
+            bytes += edit.0.len() + edit.1.map_or(0, <[u8]>::len) + EDIT_BYTES;
+            used.push((edit.0.to_vec(), edit.1.map(<[u8]>::to_vec)));
+        }
+    }
+    Ok((used, bytes))
+}

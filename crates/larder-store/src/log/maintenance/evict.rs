@@ -4,17 +4,16 @@
 //! selects chunks, the eviction predicts which segments will be compacted, so that it counts only space that
 //! is really freed.
 
-use super::collect::{COMPACT_BELOW_PERCENT, GcStats, Mark, MarkedChunks, Sweep};
-use crate::kv::KeyValue;
-use crate::log::engine::Engine;
+use super::access::Maintenance;
+use super::collect::{Mark, Sweep, delete_where};
+use super::compaction::{COMPACT_BELOW_PERCENT, compact_emptied};
 use crate::log::format::position::LogPosition;
-use crate::log::slot::{self, CHUNK, RecordLocation, Slot};
+use crate::log::slot::{CHUNK, RecordLocation, Slot};
+use crate::log::stats::GcStats;
 use crate::lru_clock::LruClock;
 use larder_core::{ChunkId, Result};
 use std::collections::{BTreeMap, HashSet};
 
-/// The number of chunks that are deleted in one step.
-const DROPPED: usize = 1024;
 /// Maximum number of further passes while a full disk still lacks space. Each deletes at least the target
 /// length of the log divided by this.
 const PASSES_MAX: u64 = 8;
@@ -47,8 +46,7 @@ pub(crate) enum EvictionScope<'a> {
 
 /// The criteria of an eviction.
 struct Plan<'a> {
-    /// Sorted id prefixes of the chunks that must stay.
-    kept: Vec<u64>,
+    sweep: Sweep<'a>,
     recent: &'a LruClock,
     /// If set, only these chunks may be deleted.
     only: Option<&'a HashSet<ChunkId>>,
@@ -61,10 +59,8 @@ struct Plan<'a> {
 
 impl Plan<'_> {
     /// Returns the age of a chunk, or `None` if it must stay.
-    fn age(&self, engine: &Engine, id: &ChunkId, location: &RecordLocation) -> Option<Age> {
-        let stays = self.only.is_some_and(|only| !only.contains(id))
-            || self.kept.binary_search(&id.prefix()).is_ok()
-            || engine.leases.holds(id);
+    fn age(&self, id: &ChunkId, location: &RecordLocation) -> Option<Age> {
+        let stays = self.only.is_some_and(|only| !only.contains(id)) || self.sweep.stays(id);
         (!stays).then(|| Age { last_use: self.recent.last_use(id), position: location.position })
     }
 }
@@ -96,140 +92,101 @@ impl Forecast {
     }
 }
 
-impl Engine {
-    /// Returns the approximate length of the log in bytes. This is cheap.
-    pub(crate) fn log_bytes(&self) -> Result<u64> {
-        self.segments.bytes(self.appender.end())
+/// Deletes the chunks in `selection` that `mark` does not report and no lease protects, and compacts.
+/// Stops between two segments if `go_on` returns false. If `mark` returns that manifest pages could not
+/// be read, deletes nothing.
+///
+/// # Errors
+/// Returns the same errors as [`super::collect::collect`].
+pub(crate) fn evict(
+    log: &Maintenance<'_>,
+    selection: EvictionScope<'_>,
+    recent: &LruClock,
+    mark: impl FnOnce(Mark<'_>) -> Result<u64>,
+    go_on: &dyn Fn() -> bool,
+) -> Result<Evicted> {
+    let (target, only) = match selection {
+        EvictionScope::Oldest(target) => (target, None),
+        EvictionScope::Only(chunks) => (EvictionTarget::default(), Some(chunks)),
+    };
+    log.end_segment_if_full()?;
+    let lacking_bytes = match target.available_bytes {
+        0 => 0,
+        bytes => log.reserve.lacking_bytes(bytes)?,
+    };
+    let mut evicted = Evicted::default();
+    let sweep = Sweep::begin(log.leases, mark)?;
+    evicted.collected.unread_pages = sweep.unread_pages;
+    if evicted.collected.unread_pages > 0 {
+        return Ok(evicted);
     }
-
-    /// Deletes the chunks in `selection` that `mark` does not report and no lease protects, and compacts.
-    /// Stops between two segments if `go_on` returns false. If `mark` returns that manifest pages could not
-    /// be read, deletes nothing.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Engine::collect`].
-    pub(crate) fn evict(
-        &self,
-        selection: EvictionScope<'_>,
-        recent: &LruClock,
-        mark: impl FnOnce(Mark<'_>) -> Result<u64>,
-        go_on: &dyn Fn() -> bool,
-    ) -> Result<Evicted> {
-        let (target, only) = match selection {
-            EvictionScope::Oldest(target) => (target, None),
-            EvictionScope::Only(chunks) => (EvictionTarget::default(), Some(chunks)),
-        };
-        let _maintenance_guard = self.maintenance_guard();
-        self.check_complete()?;
-        self.end_segment_if_full()?;
-        let lacking_bytes = match target.available_bytes {
-            0 => 0,
-            bytes => self.reserve.lacking_bytes(bytes)?,
-        };
-        let mut evicted = Evicted::default();
-        self.leases.begin_sweep();
-        let _sweep = Sweep(self);
-        let mut kept = MarkedChunks::default();
-        evicted.collected.unread_pages = mark(&mut |id| kept.add(id))?;
-        if evicted.collected.unread_pages > 0 {
-            return Ok(evicted);
+    let mut plan = Plan { sweep, recent, only, log_bytes: target.log_bytes, missing_bytes: 0 };
+    for pass in 0..=PASSES_MAX {
+        let (chosen, left_bytes) = choose(log, &plan)?;
+        if pass > 0 && chosen.is_none() {
+            break;
         }
-        let kept = kept.sorted();
-        let mut plan = Plan { kept, recent, only, log_bytes: target.log_bytes, missing_bytes: 0 };
-        for pass in 0..=PASSES_MAX {
-            let (chosen, left_bytes) = self.choose(&plan)?;
-            if pass > 0 && chosen.is_none() {
-                break;
-            }
-            let used = self.delete_chosen(&plan, chosen, &mut evicted.collected)?;
-            self.compact_emptied(&used, &mut evicted.collected, &mut |_| (), go_on)?;
-            evicted.left_bytes = left_bytes;
-            // Less may be free than predicted, because segments also contain metadata.
-            plan.missing_bytes = lacking_bytes.saturating_sub(evicted.collected.freed_bytes());
-            if plan.missing_bytes == 0 || !go_on() {
-                break;
-            }
-        }
-        Ok(evicted)
-    }
-
-    /// Returns the age of the youngest chunk to delete, if any, and the predicted length of the log in bytes.
-    fn choose(&self, plan: &Plan<'_>) -> Result<(Option<Age>, u64)> {
-        let end = self.appender.end();
-        let mut segments: BTreeMap<u32, Forecast> = BTreeMap::new();
-        for number in self.segments.numbers() {
-            let bytes = self.segments.length(number, end)?;
-            segments.insert(number, Forecast { bytes, used: 0, is_current: number >= end.segment() });
-        }
-        let mut may_go = Vec::new();
-        self.each_chunk(|id, location, _| {
-            let bytes = location.record_bytes();
-            segments.entry(location.position.segment()).or_default().used += bytes;
-            may_go.extend(plan.age(self, &id, &location).map(|age| (age, bytes)));
-            Ok(())
-        })?;
-        may_go.sort_unstable();
-        let least_bytes = match plan.missing_bytes {
-            0 => 0,
-            missing => missing.max(plan.log_bytes / PASSES_MAX),
-        };
-        let mut left: u64 = segments.values().map(Forecast::left).sum();
-        if may_go.iter().map(|(_, bytes)| bytes).sum::<u64>() < plan.missing_bytes {
-            return Ok((None, left));
-        }
-        let mut chosen = None;
-        let mut chosen_bytes = 0;
-        for (age, bytes) in may_go {
-            if left <= plan.log_bytes && chosen_bytes >= least_bytes {
-                break;
-            }
-            let segment = segments.entry(age.position.segment()).or_default();
-            left -= segment.left();
-            segment.used -= bytes;
-            left += segment.left();
-            chosen = Some(age);
-            chosen_bytes += bytes;
-        }
-        Ok((chosen, left))
-    }
-
-    /// Deletes the deletable chunks that are at most as young as `chosen`. Returns the bytes of the remaining
-    /// chunks in each segment.
-    fn delete_chosen(
-        &self,
-        plan: &Plan<'_>,
-        chosen: Option<Age>,
-        collected: &mut GcStats,
-    ) -> Result<BTreeMap<u32, u64>> {
-        let mut used = BTreeMap::new();
-        let mut dead = Vec::new();
         let last_use = chosen.map_or(0, |chosen| chosen.last_use);
-        // The chunk was used after it was selected: spare it.
-        let spares = |id: &ChunkId| plan.recent.last_use(id) > last_use;
-        self.each_chunk(|id, location, (key, slot)| {
-            let age = chosen.and_then(|chosen| plan.age(self, &id, &location).filter(|age| *age <= chosen));
-            if age.is_none() {
-                *used.entry(location.position.segment()).or_default() += location.record_bytes();
-                return Ok(());
-            }
-            dead.push((id, key, slot));
-            if dead.len() >= DROPPED {
-                self.delete_all(&dead, &spares, collected)?;
-                dead.clear();
-            }
-            Ok(())
-        })?;
-        self.delete_all(&dead, &spares, collected)?;
-        Ok(used)
+        let used = delete_where(
+            log,
+            CHUNK,
+            |id, location| {
+                chosen.is_some_and(|chosen| {
+                    location.and_then(|at| plan.age(id, &at)).is_some_and(|age| age <= chosen)
+                })
+            },
+            // A chunk that was used after it was selected is spared.
+            &|id| recent.last_use(id) > last_use,
+            &mut evicted.collected,
+        )?;
+        compact_emptied(log, &used, &mut evicted.collected, &mut |_| (), go_on)?;
+        evicted.left_bytes = left_bytes;
+        // Less may be free than predicted, because segments also contain metadata.
+        plan.missing_bytes = lacking_bytes.saturating_sub(evicted.collected.freed_bytes());
+        if plan.missing_bytes == 0 || !go_on() {
+            break;
+        }
     }
+    Ok(evicted)
+}
 
-    fn each_chunk(
-        &self,
-        mut visit: impl FnMut(ChunkId, RecordLocation, KeyValue) -> Result<()>,
-    ) -> Result<()> {
-        self.each_slot(&[CHUNK], |key, slot| match Slot::decode(&slot)? {
-            Slot::Chunk(location) => visit(slot::chunk_of(&key)?, location, (key, slot)),
-            _ => Ok(()),
-        })
+/// Returns the age of the youngest chunk to delete, if any, and the predicted length of the log in bytes.
+fn choose(log: &Maintenance<'_>, plan: &Plan<'_>) -> Result<(Option<Age>, u64)> {
+    let end = log.end();
+    let mut segments: BTreeMap<u32, Forecast> = BTreeMap::new();
+    for number in log.segments.numbers() {
+        let bytes = log.segments.length(number, end)?;
+        segments.insert(number, Forecast { bytes, used: 0, is_current: number >= end.segment() });
     }
+    let mut may_go = Vec::new();
+    log.each_chunk(CHUNK, |(id, _, slot)| {
+        let Slot::Chunk(location) = Slot::decode(&slot)? else { return Ok(()) };
+        let bytes = location.record_bytes();
+        segments.entry(location.position.segment()).or_default().used += bytes;
+        may_go.extend(plan.age(&id, &location).map(|age| (age, bytes)));
+        Ok(())
+    })?;
+    may_go.sort_unstable();
+    let least_bytes = match plan.missing_bytes {
+        0 => 0,
+        missing => missing.max(plan.log_bytes / PASSES_MAX),
+    };
+    let mut left: u64 = segments.values().map(Forecast::left).sum();
+    if may_go.iter().map(|(_, bytes)| bytes).sum::<u64>() < plan.missing_bytes {
+        return Ok((None, left));
+    }
+    let mut chosen = None;
+    let mut chosen_bytes = 0;
+    for (age, bytes) in may_go {
+        if left <= plan.log_bytes && chosen_bytes >= least_bytes {
+            break;
+        }
+        let segment = segments.entry(age.position.segment()).or_default();
+        left -= segment.left();
+        segment.used -= bytes;
+        left += segment.left();
+        chosen = Some(age);
+        chosen_bytes += bytes;
+    }
+    Ok((chosen, left))
 }

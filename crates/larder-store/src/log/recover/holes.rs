@@ -1,4 +1,4 @@
-//! Holes: ranges of the log that are damaged or unreadable, and the recovery of their metadata.
+//! Holes: ranges of the log that are damaged or unreadable.
 //!
 //! An index that was built from a log with holes may lack names and chunks. So garbage collection never
 //! relies on it, and it does not replace a usable index. If the current index was built before the damage,
@@ -11,22 +11,13 @@
 //! | 1 | 8 | start of the hole: segment number and offset, big endian |
 //! | 9 | 8 | end of the hole, in the same format |
 
-use super::replay::{DamagePolicy, Hole};
-use crate::kv::{KeyValue, WriteBatch};
+use super::replay::Hole;
+use crate::kv::WriteBatch;
 use crate::log::engine::Engine;
-use crate::log::format::position::LogPosition;
-use crate::log::index::Index;
-use crate::log::maintenance::compaction::{MOVE_BATCH_BYTES, OwnedEdit};
-use crate::log::maintenance::scrub::ScrubStats;
-use crate::log::slot::{self, RecordLocation, Slot};
 use larder_core::{Error, Result};
-use std::ops::Bound;
 
 /// The first byte of the keys of holes.
 const HOLE: u8 = b'h';
-/// The location of a value that the index itself contains.
-const NOWHERE: RecordLocation =
-    RecordLocation { position: LogPosition(0), stored_len: 0, raw_len: 0, flags: 0 };
 
 /// Returns the holes that may have contained something that is now missing. `is_there` returns true if the
 /// index has a key.
@@ -89,96 +80,12 @@ impl Engine {
         let edits = holes.iter().map(|hole| (key(hole), Some(Vec::new()))).collect();
         self.apply(WriteBatch { edits, changes: Vec::new() }).map(drop)
     }
-
-    /// Appends the metadata of damaged records and of missing segments again, from the current index.
-    ///
-    /// # Errors
-    /// `Corrupt` if the index was built without those records, `Unavailable` while it is being rebuilt, and
-    /// errors of the disk and the index.
-    pub(crate) fn reappend_lost(&self, scrubbed: &mut ScrubStats) -> Result<()> {
-        self.check_complete()?;
-        self.check_index()?;
-        let is_complete = self.segments.missing().is_empty();
-        let span = self.segments.first_record()..self.appender.end();
-        let fresh = self.create_index()?;
-        let outcome = self.refill(&fresh, span, DamagePolicy::Skipped).and_then(|holes| {
-            if is_complete && holes.is_empty() {
-                return Ok(());
-            }
-            self.reappend_difference(&fresh, &holes, scrubbed)
-        });
-        fresh.discard();
-        outcome
-    }
-
-    /// Appends everything that the current index has and `fresh`, which was built from a log with `holes` or
-    /// without some segments, lacks.
-    fn reappend_difference(&self, fresh: &Index, holes: &[Hole], scrubbed: &mut ScrubStats) -> Result<()> {
-        let mut waiting = Vec::new();
-        let mut waiting_bytes = 0;
-        self.each_difference(fresh, |key| {
-            match self.current(&key) {
-                Ok(Some((place, edit))) => {
-                    waiting_bytes += edit.0.len() + edit.1.as_ref().map_or(0, Vec::len);
-                    waiting.push((place, edit));
-                    scrubbed.restated += 1;
-                }
-                Ok(None) => scrubbed.restated += 1,
-                Err(error) if error.kind().is_full() => return Err(error),
-                Err(error) => {
-                    tracing::error!(key = %key.escape_ascii(), %error, "value lost with a damaged record");
-                    scrubbed.lost += 1;
-                }
-            }
-            if waiting_bytes >= MOVE_BATCH_BYTES {
-                self.move_edits(std::mem::take(&mut waiting))?;
-                waiting_bytes = 0;
-            }
-            Ok(())
-        })?;
-        self.move_edits(waiting)?;
-        // The recovered data must be durable before the holes are recorded as harmless.
-        self.appender.wait_durable(self.appender.end())?;
-        if scrubbed.lost == 0 { self.record_harmless_holes(holes) } else { Ok(()) }
-    }
-
-    /// Returns the edit that restores the current entry of `key` and the location of its record. A chunk is
-    /// stored again at once, and the result is `None`.
-    fn current(&self, key: &[u8]) -> Result<Option<(RecordLocation, OwnedEdit)>> {
-        let Some(slot) = self.slot(key)? else { return Ok(Some((NOWHERE, (key.to_vec(), None)))) };
-        let place = match Slot::decode(&slot)? {
-            Slot::Chunk(location) => {
-                let id = slot::chunk_of(key)?;
-                self.read_chunk(&id, location)?;
-                return self.store_again(&id, location).map(|()| None);
-            }
-            Slot::Pointer(location) => location,
-            Slot::Inline(_) | Slot::Sealed(_) => NOWHERE,
-        };
-        Ok(Some((place, (key.to_vec(), self.value(key)?))))
-    }
-
-    /// Calls `visit` for each key whose slots in the current index and in `fresh` differ.
-    fn each_difference(&self, fresh: &Index, mut visit: impl FnMut(Vec<u8>) -> Result<()>) -> Result<()> {
-        let mut others = fresh.range(Bound::Unbounded, &[]).peekable();
-        self.each_slot(&[], |key, slot| {
-            while let Some(other) =
-                others.next_if(|other: &Result<KeyValue>| other.as_ref().is_ok_and(|other| other.0 < key))
-            {
-                visit(other?.0)?;
-            }
-            let other = others
-                .next_if(|other: &Result<KeyValue>| other.as_ref().map_or(true, |other| other.0 == key))
-                .transpose()?;
-            if other.is_none_or(|(_, other)| other != slot) { visit(key) } else { Ok(()) }
-        })?;
-        others.try_for_each(|other| visit(other?.0))
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::format::position::LogPosition;
 
     #[test]
     fn key_is_golden() {

@@ -7,70 +7,18 @@ use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
 use crate::log::format::superblock::IndexState;
 use crate::log::index::{self, Index};
-use crate::log::maintenance::scrub::ScrubStats;
 use crate::log::tables::Memtable;
 use larder_core::{Error, ErrorKind, Result};
-use parking_lot::MutexGuard;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The exclusive right to run maintenance. If the index failed meanwhile, dropping this requests a rebuild.
-pub(crate) struct MaintenanceGuard<'a>(&'a Engine, Option<MutexGuard<'a, ()>>);
-
-impl MaintenanceGuard<'_> {
-    /// Lets other maintenance that waits run to its end, and then takes the right back.
-    pub(crate) fn let_others_run(&mut self) {
-        if let Some(guard) = &mut self.1 {
-            MutexGuard::bump(guard);
-        }
-    }
-}
-
-impl Drop for MaintenanceGuard<'_> {
-    fn drop(&mut self) {
-        // Unlock before the checkpointer is notified, because it does not wait for this lock.
-        drop(self.1.take());
-        let mut work = self.0.work.lock();
-        if work.index_lost && !work.rebuild {
-            work.rebuild = true;
-            work.wanted = true;
-            self.0.work_changed.notify_all();
-        }
-    }
-}
-
 impl Engine {
-    /// Waits until no other maintenance runs, and blocks further maintenance until the result is dropped.
-    pub(crate) fn maintenance_guard(&self) -> MaintenanceGuard<'_> {
-        MaintenanceGuard(self, Some(self.maintenance.lock()))
-    }
-
-    /// Rebuilds the index with the same content. Reads use the old index if it still works; changes wait when
-    /// the memtable is full. With `accept_loss`, gives up what neither the log nor the old index has, because
-    /// of damaged records or missing segments.
-    ///
-    /// # Errors
-    /// `Corrupt` if segments are missing, or if the log has holes and the old index may have their content;
-    /// errors of the disk. After an error the old index stays in use.
-    pub(crate) fn rebuild(&self, accept_loss: bool) -> Result<()> {
-        let _maintenance_guard = self.maintenance_guard();
-        if !accept_loss {
-            return self.rebuild_now(false).map(drop);
-        }
-        if self.check_complete().and_then(|()| self.check_index()).is_ok() {
-            self.reappend_lost(&mut ScrubStats::default())?;
-        }
-        let holes = self.rebuild_now(true)?;
-        self.segments.give_up_missing()?;
-        self.record_harmless_holes(&holes)
-    }
-
-    /// Like [`Engine::rebuild`], for the checkpointer. It does not wait for other maintenance, which may be
+    /// Rebuilds the index for the checkpointer. It does not wait for other maintenance, which may be
     /// waiting for the checkpointer.
     ///
     /// # Errors
-    /// `Unavailable` while other maintenance runs, and errors of [`Engine::rebuild`].
+    /// `Unavailable` while other maintenance runs, and errors of [`Engine::rebuild_now`].
     pub(crate) fn rebuild_if_free(&self) -> Result<()> {
         let maintenance_guard = self.maintenance.try_lock();
         let outcome = match maintenance_guard {
@@ -91,7 +39,8 @@ impl Engine {
         outcome
     }
 
-    fn rebuild_now(&self, accept_loss: bool) -> Result<Vec<Hole>> {
+    /// Rebuilds the index. The caller excludes other maintenance. Returns the holes of the log.
+    pub(crate) fn rebuild_now(&self, accept_loss: bool) -> Result<Vec<Hole>> {
         // Held to the end, so that no checkpoint starts.
         let mut superblock = self.superblock.lock();
         let end = self.appender.end();
