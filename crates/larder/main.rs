@@ -21,9 +21,8 @@ mod time;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // A mount of this program starts the program again as its standby, which answers the kernel while
-    // the mount's process is stopped.
-    if let Some(code) = larder_fuse::standby(random::jitter) {
+    // A mount of this program starts the program again as its supervisor.
+    if let Some(code) = larder_fuse::supervise(random::jitter) {
         return code;
     }
     // A server starts it for each picture that it decodes.

@@ -6,7 +6,7 @@ use crate::content::{ReadRequest, WriteRequest};
 use crate::mount::kernel;
 use crate::names::{WantedNode, new_mode};
 use crate::operation::Dispatcher;
-use crate::replies::{ReplyWith, file_flags, statfs, value};
+use crate::replies::{ReplyWith, file_flags, value};
 use crate::requests::Op;
 use crate::view::View;
 use crate::xattrs::SetxattrArgs;
@@ -305,7 +305,7 @@ impl Filesystem for Adapter {
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let op = self.0.operation(Op::Statfs, ino, req);
-        self.0.run(op, |view, op| statfs(reply, op.run(|| view.usage())));
+        self.0.run(op, |view, op| reply.send(op.run(|| Ok(view.mount.stats()?))));
     }
 
     fn setxattr(

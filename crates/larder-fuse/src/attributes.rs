@@ -129,14 +129,6 @@ impl View {
         Ok(self.attr_of(&node))
     }
 
-    pub(crate) fn usage(&self) -> FuseResult<larder_drive::Usage> {
-        let usage = self.mount.stats()?;
-        if let Some(standby) = self.standby.get() {
-            standby.send_usage(&usage);
-        }
-        Ok(usage)
-    }
-
     /// Removes set-id bits and capabilities before a write by a user who may not keep them.
     pub(crate) fn end_privileges(&self, caller: &CallingProcess, id: u64) -> FuseResult<()> {
         if self.is_replaced(Inode(id)) {

@@ -24,7 +24,6 @@ mod replies;
 mod requests;
 mod running_executables;
 mod stat;
-mod statfs;
 mod threads;
 mod unlinked_inodes;
 mod view;
@@ -34,8 +33,9 @@ pub use mount::attach::{is_available, may_mount};
 pub use mount::further::mount_also;
 pub use mount::mount_stack::{HIDDEN_MAX, cover, hidden_below, is_abandoned, is_cover, mount_point};
 pub use mount::passed_mount::{MountRequest, PassedMount, peer};
-pub use mount::standby::{is_stopped, standby};
+pub use mount::supervisor::supervise;
 pub use mounted::{FuseMount, serve_passed, spawn};
+pub use procfs::is_stopped;
 pub use requests::{OperationCounts, Requests};
 
 use larder_core::{Node, NodeId};
@@ -87,9 +87,9 @@ pub struct FuseOptions {
     pub again: bool,
     /// Each write is durable before it returns.
     pub sync: bool,
-    /// Starts this program once more as a standby process. It answers `df` while this process is stopped, and
-    /// keeps the mount in place if this process dies. Only for a program that calls [`standby()`] first.
-    pub standby: bool,
+    /// Starts this program once more, to end the connection if this process is killed and hangs. Only for a
+    /// program that calls [`supervise`] first.
+    pub supervised: bool,
     /// Carries out the commands of users about what they may change, see [`COMMAND`].
     pub command: Option<FolderCommand>,
     /// The number of threads that take requests, at least 1.
@@ -123,7 +123,7 @@ impl Default for FuseOptions {
             nonempty: false,
             again: false,
             sync: false,
-            standby: false,
+            supervised: false,
             command: None,
             threads: THREADS,
             requests: Arc::default(),

@@ -8,13 +8,13 @@ use crate::mount::mount_stack::Attached;
 use crate::mount::mountinfo::DeviceNumber;
 use crate::mount::passed_mount::PassedMount;
 use crate::mount::point::Point;
-use crate::mount::standby_client::StandbyClient;
-use crate::mount::supervised_mount::SupervisedMount;
+use crate::mount::supervisor::{SupervisedMount, Supervisor};
 use crate::mount::{attach, mount_stack, mountinfo};
 use crate::operation::Dispatcher;
 use crate::owners::Owners;
 use crate::threads::request_readers::RequestReaders;
 use crate::view::View;
+use fuser::Session;
 use larder_core::{Error, Result};
 use larder_drive::{CommitEvent, Drive, Subscription};
 use larder_store::Catalog;
@@ -46,6 +46,7 @@ pub struct FuseMount {
     source: PathBuf,
     /// The folder that the mount hides; `None` if it is unknown.
     bare: Option<OwnedFd>,
+    supervisor: Option<Arc<Supervisor>>,
     view: Arc<View>,
     readers: Arc<RequestReaders>,
     ended: Arc<EndFlag>,
@@ -89,12 +90,8 @@ pub fn spawn(drive: &Arc<Drive>, mountpoint: &Path, options: &FuseOptions) -> Re
     let attached = mount_stack::mount(&point, options)?;
     let mountpoint = point.path().to_path_buf();
     drop(point);
-    let view = Arc::new(View::new(drive.clone(), options));
-    let mounted = serve(attached, &view, mountpoint.clone(), options);
-    if mounted.is_err() {
-        let _ = attach::unmount(&mountpoint, true);
-    }
-    mounted
+    serve(attached, None, View::new(drive.clone(), options), mountpoint.clone(), options)
+        .inspect_err(|_| drop(attach::unmount(&mountpoint, true)))
 }
 
 /// Serves a mount of `drive` that root made at `mountpoint`, a path without symbolic links.
@@ -106,74 +103,85 @@ pub fn serve_passed(
 ) -> Result<FuseMount> {
     let mut view = View::new(drive.clone(), options);
     view.owners = Owners::shared();
-    let view = Arc::new(view);
-    let (attached, standby) = passed.into_parts();
-    // Before the first request, because statfs passes its numbers on to the standby process.
-    view.standby.get_or_init(|| standby);
-    serve(attached, &view, mountpoint, options)
+    let (attached, supervisor) = passed.into_parts();
+    serve(attached, Some(supervisor), view, mountpoint, options)
 }
 
+/// Serves a connection. `of_root` is the supervisor that came with it, if root has mounted.
 fn serve(
     attached: Attached,
-    view: &Arc<View>,
+    of_root: Option<Supervisor>,
+    view: View,
     mountpoint: PathBuf,
     options: &FuseOptions,
 ) -> Result<FuseMount> {
     let Attached { connection, bare } = attached;
+    let view = Arc::new(view);
     let failed = |e| Error::io(format!("serve the mount at {}", mountpoint.display()), e);
-    let mut config = fuser::Config::default();
-    config.n_threads = Some(options.threads);
-    config.clone_fd = true;
-    // The kernel decides who has access.
-    let acl = fuser::SessionACL::All;
-    let is_handed = view.standby.get().is_some();
-    let starts_one = options.standby && !is_handed;
-    let second = starts_one.then(|| connection.try_clone()).transpose().map_err(failed)?;
     let readers = Arc::new(RequestReaders::new(options.threads));
     let adapter = Adapter(Dispatcher::new(view.clone(), readers.clone()));
-    let session = fuser::Session::from_fd(adapter, connection, acl, config).map_err(failed)?;
+    let session = open_session(adapter, connection, options.threads).map_err(failed)?;
     let entry = mountinfo::mounted_at(&mountpoint).map_err(failed)?;
     let (device, source) = entry.map(|entry| (entry.device, entry.source)).unwrap_or_default();
     let notices = Notices::new(session.notifier(), view.mount.inodes().clone(), device);
     view.invalidator.connect(notices.clone());
     // Before the first request is answered, because the kernel keeps the answer until it is notified.
-    let subscription = Some(subscribe(view));
+    let subscription = Some(subscribe(&view));
     let session = session.spawn().map_err(failed)?;
-    if !is_handed {
+    let is_passed = of_root.is_some();
+    let mut supervisor = of_root.map(Arc::new);
+    if !is_passed {
         attach::widen_read_ahead(device);
+    }
+    if !is_passed && options.supervised {
+        let [source, mountpoint] = [&source, &mountpoint].map(PathBuf::clone);
+        let server = std::process::id();
+        let mount = SupervisedMount { server, minor: device.minor, source, mountpoint, again: Vec::new() };
+        supervisor = Some(Arc::new(Supervisor::start(&mount)?));
     }
     let ended = Arc::new(EndFlag::default());
     let end = ended.clone();
     let ending = view.clone();
+    let supervising = supervisor.clone();
     let place = mountpoint.clone();
-    let wait = move || {
+    let mut threads = vec![thread("larder-mount", move || {
         if let Err(error) = session.join() {
             tracing::error!(%error, "mount connection failed");
         }
         ending.end();
+        if let Some(supervisor) = supervising {
+            supervisor.end();
+        }
         // An aborted mount stays in place. If it was unmounted, the dead mounts that it covered go, too. For
-        // a server that may not unmount, root's process does this.
-        if !is_handed
-            && mountinfo::mounted_at(&place).is_ok_and(|entry| entry.is_some_and(|top| top.device != device))
-        {
+        // a server that may not unmount, root's supervisor has done this.
+        let top = mountinfo::mounted_at(&place).ok().flatten();
+        if !is_passed && top.is_some_and(|top| top.device != device) {
             mount_stack::sweep(&place);
         }
         end.set();
-    };
-    let mut threads = vec![thread("larder-mount", wait)?];
-    threads.extend(start_notifiers(view, notices)?);
-    if let Some(second) = second {
-        let [source, mountpoint] = [&source, &mountpoint].map(PathBuf::clone);
-        let supervised = SupervisedMount { minor: device.minor, source, mountpoint, again: Vec::new() };
-        let standby = StandbyClient::start(second, std::process::id(), &supervised)?;
-        view.standby.get_or_init(|| standby);
-    }
-    if view.standby.get().is_some() {
-        threads.push(listen_to_standby(view)?);
-    }
-    probe_locks(view, device);
-    let view = view.clone();
-    Ok(FuseMount { mountpoint, device, source, bare, view, readers, ended, threads, subscription })
+    })?];
+    threads.extend(start_notifiers(&view, notices)?);
+    probe_locks(&view, device);
+    Ok(FuseMount {
+        mountpoint,
+        device,
+        source,
+        bare,
+        supervisor,
+        view,
+        readers,
+        ended,
+        threads,
+        subscription,
+    })
+}
+
+fn open_session(adapter: Adapter, connection: OwnedFd, threads: usize) -> std::io::Result<Session<Adapter>> {
+    let mut config = fuser::Config::default();
+    config.n_threads = Some(threads);
+    config.clone_fd = true;
+    // The kernel decides who has access.
+    Session::from_fd(adapter, connection, fuser::SessionACL::All, config)
 }
 
 /// Queues notifications of changes through other doors, which then wait for the kernel.
@@ -187,22 +195,6 @@ fn subscribe(view: &View) -> Subscription {
     };
     let note = Box::new(move |event: &CommitEvent<'_>| noting.note(event));
     view.drive.subscribers().subscribe(note, Some(Arc::new(settle)))
-}
-
-/// Starts the thread that closes files for which the standby process answered while this one was stopped.
-fn listen_to_standby(view: &Arc<View>) -> Result<JoinHandle<()>> {
-    // Sends the first usage numbers to the standby process.
-    let _ = view.usage();
-    let view = view.clone();
-    thread("larder-standby", move || {
-        if let Some(standby) = view.standby.get() {
-            standby.listen(|id, handle| {
-                if let Err(error) = view.release(id, handle) {
-                    tracing::error!(ino = id, %error, "closing a file failed");
-                }
-            });
-        }
-    })
 }
 
 /// Starts the threads that notify the kernel of changes through other doors.
@@ -273,7 +265,7 @@ impl FuseMount {
 
     /// Returns true if root made the mount for this process.
     pub fn is_passed(&self) -> bool {
-        self.view.standby.get().is_some_and(StandbyClient::is_of_root)
+        self.supervisor.as_deref().is_some_and(Supervisor::is_of_root)
     }
 
     /// Returns the minor device number. Writing to `/sys/fs/fuse/connections/<minor>/abort` aborts the
@@ -323,8 +315,8 @@ impl FuseMount {
         if !self.ended.wait(Some(Duration::ZERO)) {
             self.detach();
         }
-        if let Some(standby) = self.view.standby.get() {
-            standby.end();
+        if let Some(supervisor) = &self.supervisor {
+            supervisor.end();
         }
         if self.ended.wait(Some(Duration::ZERO)) || self.ended.wait(Some(CUT_WAIT)) {
             let pools = [&self.view.names_pool, &self.view.content_pool];
@@ -344,9 +336,9 @@ impl FuseMount {
     /// aborts the connection.
     fn detach(&self) {
         let switch = attach::Switch::open(self.device.minor);
-        match self.view.standby.get().filter(|standby| standby.is_of_root()) {
-            // If the mount stays in use, `StandbyClient::end` aborts the connection.
-            Some(standby) => standby.take_away(),
+        match self.supervisor.as_ref().filter(|supervisor| supervisor.is_of_root()) {
+            // If the mount stays in use, `Supervisor::end` aborts the connection.
+            Some(supervisor) => supervisor.unmount(),
             None => {
                 for place in self.places().unwrap_or_default() {
                     if let Err(error) = crate::unmount(&place) {

@@ -93,6 +93,21 @@ pub(crate) fn ids_of(tid: u32) -> Option<(u32, u32)> {
     id("Uid:").zip(id("Gid:"))
 }
 
+/// Returns true if a signal has stopped the process. One that a debugger has stopped does not count.
+pub fn is_stopped(process: u32) -> bool {
+    state_of(process) == Some('T')
+}
+
+/// Returns true if the process has ended, except for threads that hang in the kernel.
+pub(crate) fn is_dead(process: u32) -> bool {
+    matches!(state_of(process), Some('Z' | 'X'))
+}
+
+fn state_of(process: u32) -> Option<char> {
+    let status = std::fs::read(proc_dir(process).join("status")).ok()?;
+    field(&String::from_utf8_lossy(&status), "State:")?.chars().next()
+}
+
 /// Returns a field of the status of a process.
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
@@ -132,7 +147,7 @@ mod tests {
     fn killed_processes_need_nothing_any_more() {
         assert!(!PROCFS.has_ended(std::process::id()) && !PROCFS.has_ended(1));
         let mut child = Command::new("sleep").arg("600").spawn().expect("the process starts");
-        assert!(!PROCFS.has_ended(child.id()));
+        assert!(!PROCFS.has_ended(child.id()) && !is_stopped(child.id()) && !is_dead(child.id()));
         child.kill().expect("the process is killed");
         let begun = Instant::now();
         while !PROCFS.has_ended(child.id()) {

@@ -2,7 +2,6 @@
 //! converted the errors before.
 
 use crate::dir_cursor::DirectoryReply;
-use crate::statfs::{STATFS_BLOCK_BYTES, statfs_numbers};
 use bytes::Bytes;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
@@ -19,6 +18,10 @@ use std::time::{Duration, SystemTime};
 pub(crate) const TTL: Duration = Duration::from_secs(3600);
 /// Ids are never reused, so one generation is enough. This also makes NFS file handles stable.
 const GENERATION: Generation = Generation(0);
+/// The block size that statfs(2) reports.
+const BLOCK_BYTES: u32 = 4096;
+/// The number of free inodes that statfs(2) reports. There is no limit.
+const FREE_FILES: u64 = 1 << 40;
 
 /// FS_IOC_GETFLAGS and FS_IOC_FSGETXATTR, with which lsattr asks for flags such as "immutable". No file has
 /// any. Source: include/uapi/linux/fs.h.
@@ -72,6 +75,12 @@ replies! {
     ReplyOpen((Handle, FopenFlags)): reply, (file, flags) => reply.opened(FileHandle(file.0), flags);
     ReplyCreate((FileAttr, Handle, FopenFlags)): reply, (stat, file, flags) =>
         reply.created(&TTL, &stat, GENERATION, FileHandle(file.0), flags);
+    ReplyStatfs(Usage): reply, usage => {
+        let used = usage.used_bytes.div_ceil(BLOCK_BYTES.into());
+        let free = usage.available_bytes / u64::from(BLOCK_BYTES);
+        let files = usage.nodes + FREE_FILES;
+        reply.statfs(used + free, free, free, files, FREE_FILES, BLOCK_BYTES, 255, BLOCK_BYTES);
+    };
 }
 
 /// Replies with a value of at most `size` bytes. A `size` of 0 requests only the length. Source: getxattr(2).
@@ -118,16 +127,5 @@ pub(crate) fn nothing() -> FileAttr {
         rdev: 0,
         blksize: 0,
         flags: 0,
-    }
-}
-
-pub(crate) fn statfs(reply: ReplyStatfs, answer: Result<Usage, Errno>) {
-    match answer {
-        Ok(usage) => {
-            let [blocks, free, available, files, free_files] = statfs_numbers(&usage);
-            let unit = STATFS_BLOCK_BYTES;
-            reply.statfs(blocks, free, available, files, free_files, unit, 255, unit);
-        }
-        Err(errno) => reply.error(errno),
     }
 }

@@ -4,7 +4,6 @@
 use crate::cache::invalidator::Invalidator;
 use crate::dir_cursor::OpenFolders;
 use crate::errno::{Failure, FuseResult};
-use crate::mount::standby_client::StandbyClient;
 use crate::owners::Owners;
 use crate::requests::Requests;
 use crate::running_executables::RunningExecutables;
@@ -17,8 +16,8 @@ use larder_core::{Error, ErrorKind, Node, NodeId};
 use larder_drive::{Drive, Inode, InodeTarget, Mount, privileges};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 /// A command that a user has sent to a folder.
 pub(crate) struct SentCommand {
@@ -48,8 +47,6 @@ pub(crate) struct View {
     pub(crate) command: Option<FolderCommand>,
     /// Commands whose answers were not read yet, by the user and the thread.
     pub(crate) commands: Mutex<BTreeMap<(u32, u32), SentCommand>>,
-    /// The standby process, which answers while this process is stopped. Not set if the mount has none.
-    pub(crate) standby: OnceLock<StandbyClient>,
     /// True once a file with set-id bits or capabilities was found. Until then, writes need not check for
     /// them.
     has_privileges: AtomicBool,
@@ -78,7 +75,6 @@ impl View {
             allows_idmap: options.allow_idmap,
             command: options.command,
             commands: Mutex::default(),
-            standby: OnceLock::new(),
             has_privileges: AtomicBool::new(false),
         }
     }

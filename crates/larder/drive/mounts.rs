@@ -291,7 +291,7 @@ pub fn mount_again(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
 pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::FuseOptions> {
     let mut parsed = larder_fuse::FuseOptions {
         source: source.display().to_string(),
-        standby: true,
+        supervised: true,
         default_permissions: RemoteAddress::read(source)?.is_none(),
         ..Default::default()
     };

@@ -119,6 +119,9 @@ fn die_and_come_back(user: u32, kill: impl Fn(i32)) {
         kill(server.id());
         drop(server);
         assert!(is_mounted(&point), "death {death}: the folder below the mount is exposed");
+        let touched =
+            mounter.command(Path::new("touch")).arg(point.join("dead")).output().expect("touch runs");
+        assert!(!touched.status.success(), "death {death}: a file was created in a dead mount");
         server = mounter.start();
         hidden.push(mounter.hidden());
     }
@@ -158,7 +161,7 @@ fn die_and_come_back(user: u32, kill: impl Fn(i32)) {
 }
 
 fn may_mount_as_others() -> bool {
-    let why = lacking(true, &["setpriv", "fusermount3", "dd", "cat"])
+    let why = lacking(true, &["setpriv", "fusermount3", "dd", "cat", "touch"])
         .or_else(|| (!is_root()).then(|| "only root can act as several users".into()));
     why.map(|why| skip(&why)).is_none()
 }
@@ -181,7 +184,7 @@ fn no_write_goes_below_a_users_mount_when_its_server_dies() {
 fn no_write_goes_below_roots_mount_when_all_its_processes_die() {
     if may_mount_as_others() {
         die_and_come_back(0, |server| {
-            // Kill the standby first, so that it cannot take over when the server dies.
+            // Kill the supervisor first, so that only the kernel is left when the server dies.
             let children = format!("/proc/{server}/task/{server}/children");
             let children = fs::read_to_string(children).unwrap_or_default();
             children

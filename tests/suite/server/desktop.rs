@@ -30,32 +30,6 @@ fn path_with_larder() -> String {
     format!("{folder}:{}", support::setting("PATH").unwrap_or_default())
 }
 
-/// Returns the processes whose parent is `id`.
-fn children(id: i32) -> Vec<i32> {
-    let of = |entry: fs::DirEntry| {
-        let child: i32 = entry.file_name().to_str()?.parse().ok()?;
-        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-        // The fields after the process name, which may contain anything, are state and parent. Source:
-        // proc_pid_stat(5).
-        let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse::<i32>().ok()?;
-        (parent == id).then_some(child)
-    };
-    fs::read_dir("/proc")
-        .expect("the folder is listed")
-        .filter_map(|entry| of(entry.expect("the entry is readable")))
-        .collect()
-}
-
-/// Kills the process of a mount and its standby, so that the dead mount stays.
-fn kill_all(id: i32) {
-    let helpers = children(id);
-    assert!(!helpers.is_empty(), "a stand-in");
-    // While it is stopped, the standby cannot notice that its parent dies.
-    helpers.iter().for_each(|helper| signal(*helper, libc::SIGSTOP));
-    signal(id, libc::SIGKILL);
-    helpers.iter().for_each(|helper| signal(*helper, libc::SIGKILL));
-}
-
 fn is_mounted(dir: &Path) -> bool {
     let table = fs::read_to_string("/proc/self/mounts").expect("the mount table is read");
     table.lines().any(|line| line.split(' ').nth(1) == dir.to_str())
@@ -69,7 +43,7 @@ fn a_new_mount_covers_or_removes_a_dead_one() {
     let dies = || {
         let device = world.mount();
         assert_eq!(world.read("file").expect("the file is read"), b"content");
-        kill_all(device.id());
+        signal(device.id(), libc::SIGKILL);
         // The kernel may answer for a missing name from its cache for an hour. It always passes statfs(2) on.
         assert!(soon(|| statfs(&dir).is_err_and(|error| error == Errno::NOTCONN)), "it is not dead");
         drop(device);

@@ -153,8 +153,7 @@ fn exists(path: &Path) -> bool {
 }
 
 /// Returns true if the process behind the mount is gone. For a missing name, the kernel may answer from its
-/// cache for an hour after that, and statfs(2) gets an answer from the standby process. Extended attributes
-/// are neither cached nor known to that process.
+/// cache for an hour after that. Extended attributes are not cached.
 fn is_gone(path: &Path) -> bool {
     let folder = path.parent().expect("the file is in a folder");
     let mut value = [0_u8; 32];

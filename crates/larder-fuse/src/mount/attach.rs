@@ -248,7 +248,7 @@ fn unmount_by_program(mountpoint: &Path, lazily: bool) -> Result<()> {
 
 /// The switch that aborts a connection: all pending requests fail, and from then on the mount answers
 /// ENOTCONN.
-pub(crate) struct Switch(OwnedFd);
+pub(crate) struct Switch(pub(super) OwnedFd);
 
 impl Switch {
     /// Opens the switch of connection `minor`. Returns `None` without the necessary rights, and for users

@@ -1,8 +1,5 @@
-//! Mounts and unmounts: the mount table, mount points, stacked mounts, and processes that keep a mount in
-//! place after its server died.
-//!
-//! Requests for files are answered by the rest of the crate. Here, only the standby process answers some,
-//! while the server cannot.
+//! Mounts and unmounts: the mount table, mount points, stacked mounts, and the process that supervises a
+//! mount. Requests of the kernel are never answered here.
 
 pub(crate) mod attach;
 pub(crate) mod further;
@@ -11,6 +8,4 @@ pub(crate) mod mount_stack;
 pub(crate) mod mountinfo;
 pub(crate) mod passed_mount;
 pub(crate) mod point;
-pub(crate) mod standby;
-pub(crate) mod standby_client;
-pub(crate) mod supervised_mount;
+pub(crate) mod supervisor;

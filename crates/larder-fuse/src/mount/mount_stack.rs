@@ -23,8 +23,6 @@ use std::time::Duration;
 
 /// The time after which a mount point that does not respond counts as hung.
 const RESPONSE_WAIT: Duration = Duration::from_secs(2);
-/// An attribute that no file has. The standby process of a dead server answers a query for it with ENOTCONN.
-const PROBE: &str = "security.larder.probe";
 /// The most dead mounts that are removed from one mount point at once. Each death of a server leaves at most
 /// one.
 const LAYERS_MAX: usize = 1000;
@@ -87,12 +85,11 @@ pub(crate) fn mount(point: &Point, options: &FuseOptions) -> Result<Attached> {
         let bare = bare.filter(|_| !mountpoint.parent().is_some_and(is_cover));
         return Ok(Attached { connection: attach::mount_directly(point, options)?, bare });
     }
-    let mounted = attach::mount_by_program(mountpoint, options);
-    if state != MountpointState::Dead || mounted.is_ok() {
-        return Ok(Attached { connection: mounted?, bare });
+    if state != MountpointState::Dead {
+        return Ok(Attached { connection: attach::mount_by_program(mountpoint, options)?, bare });
     }
-    // The kernel does not let set-id programs into a mount that excludes other users, so fusermount3 cannot
-    // cover the dead mount. Until the new mount is made, programs may write into the folder below.
+    // fusermount3 looks into its mount point, so it cannot cover the dead mount. Until the new mount is made,
+    // programs may write into the folder below.
     attach::unmount(mountpoint, true)?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let bare = rustix::fs::open(mountpoint, flags, Mode::empty()).ok();
@@ -151,17 +148,16 @@ pub fn is_cover(mountpoint: &Path) -> bool {
 fn state_of(mountpoint: &Path) -> Result<MountpointState> {
     let what = || format!("mount point {}", mountpoint.display());
     let entry = mountinfo::mounted_at(mountpoint).map_err(|e| Error::io(what(), e))?;
-    let entry = match entry {
-        Some(entry) if entry.kind.starts_with("fuse") => entry,
+    match entry {
+        Some(entry) if entry.kind.starts_with("fuse") => {}
         Some(entry) if entry.kind == "autofs" => return Ok(MountpointState::Trigger),
         _ => return Ok(MountpointState::Free),
-    };
+    }
     let (send, answer) = std::sync::mpsc::channel();
     let path = mountpoint.to_owned();
-    let is_own_kind = entry.kind == KIND;
     // A mount whose server is stopped never responds. Then this thread hangs, not the caller.
     let started = std::thread::Builder::new().name("larder-stale".into()).spawn(move || {
-        let _ = send.send(is_dead(&path, is_own_kind));
+        let _ = send.send(is_dead(&path));
     });
     started.map_err(|e| Error::io(what(), e))?;
     match answer.recv_timeout(RESPONSE_WAIT) {
@@ -179,12 +175,8 @@ fn state_of(mountpoint: &Path) -> Result<MountpointState> {
 
 /// Returns true if the server of the mount is gone. Does not use stat(2), which the kernel may answer from
 /// its cache.
-fn is_dead(path: &Path, is_own_kind: bool) -> bool {
-    let is_cut = |errno| matches!(errno, Errno::NOTCONN | Errno::CONNABORTED);
-    match rustix::fs::statfs(path) {
-        Err(errno) => is_cut(errno),
-        Ok(_) => is_own_kind && rustix::fs::lgetxattr_query(path, PROBE).is_err_and(is_cut),
-    }
+fn is_dead(path: &Path) -> bool {
+    matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED))
 }
 
 /// Returns true if a FUSE mount is at `mountpoint` whose server is gone.

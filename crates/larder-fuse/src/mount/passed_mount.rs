@@ -1,16 +1,15 @@
 //! A mount that root makes for a server that may not mount. Root passes the connection to the kernel over a
 //! socket.
 //!
-//! Root also passes a socket to a standby process of its own. That process keeps the mount in place, unmounts
-//! at the server's request, and mounts again after the server's death ([`crate::standby()`]).
+//! Root also passes a socket to a supervisor of its own, which unmounts at the server's request, and mounts
+//! again after the server's death ([`crate::supervise`]).
 //!
 //! See `docs/decisions/0053-root-mounts-an-unprivileged-server-serves.md`.
 
 use crate::FuseOptions;
 use crate::mount::mount_stack::{self, Attached};
 use crate::mount::point::Point;
-use crate::mount::standby_client::StandbyClient;
-use crate::mount::supervised_mount::SupervisedMount;
+use crate::mount::supervisor::{SupervisedMount, Supervisor};
 use crate::mount::{attach, mountinfo};
 use larder_core::{Error, Result};
 use rustix::io::Errno;
@@ -24,13 +23,13 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-/// The connection, the socket of the standby process, and the hidden folder if it is known.
+/// The connection, the socket of the supervisor, and the hidden folder if it is known.
 const DESCRIPTORS_MAX: usize = 3;
 
 /// A mount that no server serves yet.
 pub struct PassedMount {
     connection: OwnedFd,
-    standby: OwnedFd,
+    supervisor: OwnedFd,
     bare: Option<OwnedFd>,
 }
 
@@ -57,36 +56,28 @@ impl PassedMount {
         let point = Point::open(request.dir).map_err(failed)?;
         let Attached { connection, bare } = mount_stack::mount(&point, request.options)?;
         let mountpoint = point.path().to_path_buf();
-        let supervised = || -> Result<StandbyClient> {
-            let entry = mountinfo::mounted_at(&mountpoint).map_err(failed)?;
+        let started = mountinfo::mounted_at(&mountpoint).map_err(failed).and_then(|entry| {
             let (device, source) = entry.map(|entry| (entry.device, entry.source)).unwrap_or_default();
             attach::widen_read_ahead(device);
-            let supervised = SupervisedMount {
-                minor: device.minor,
-                source,
-                mountpoint: mountpoint.clone(),
-                again: request.again,
-            };
-            StandbyClient::start(connection.try_clone().map_err(failed)?, request.server, &supervised)
-        };
-        match supervised() {
-            Ok(standby) => Ok((Self { connection, standby: standby.into_socket(), bare }, mountpoint)),
-            Err(error) => {
-                let _ = attach::unmount(&mountpoint, true);
-                Err(error)
-            }
-        }
+            let MountRequest { server, again, .. } = request;
+            let mountpoint = mountpoint.clone();
+            Supervisor::start(&SupervisedMount { server, minor: device.minor, source, mountpoint, again })
+        });
+        let supervisor = started.inspect_err(|_| drop(attach::unmount(&mountpoint, true)))?;
+        Ok((Self { connection, supervisor: supervisor.socket, bare }, mountpoint))
     }
 
     /// Unmounts a mount that no server took over.
     pub fn give_up(self) {
         drop(self.connection);
-        StandbyClient::of_root(self.standby).end();
+        let supervisor = Supervisor::of_root(self.supervisor);
+        supervisor.unmount();
+        supervisor.end();
     }
 
     /// Sends `line` together with the mount.
     pub fn send(&self, socket: BorrowedFd<'_>, line: &[u8]) -> std::io::Result<()> {
-        let all = [Some(&self.connection), Some(&self.standby), self.bare.as_ref()];
+        let all = [Some(&self.connection), Some(&self.supervisor), self.bare.as_ref()];
         let descriptors: Vec<BorrowedFd<'_>> = all.into_iter().flatten().map(AsFd::as_fd).collect();
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -115,17 +106,17 @@ impl PassedMount {
         let read = rustix::net::recvmsg(socket, &mut bytes, &mut control, flags)?.bytes;
         for message in control.drain() {
             if let RecvAncillaryMessage::ScmRights(mut descriptors) = message
-                && let (Some(connection), Some(standby)) = (descriptors.next(), descriptors.next())
+                && let (Some(connection), Some(supervisor)) = (descriptors.next(), descriptors.next())
             {
-                *passed = Some(PassedMount { connection, standby, bare: descriptors.next() });
+                *passed = Some(PassedMount { connection, supervisor, bare: descriptors.next() });
             }
         }
         Ok(read)
     }
 
-    pub(crate) fn into_parts(self) -> (Attached, StandbyClient) {
+    pub(crate) fn into_parts(self) -> (Attached, Supervisor) {
         let attached = Attached { connection: self.connection, bare: self.bare };
-        (attached, StandbyClient::of_root(self.standby))
+        (attached, Supervisor::of_root(self.supervisor))
     }
 }
 
@@ -146,7 +137,7 @@ mod tests {
     fn a_line_arrives_with_its_descriptors() {
         let (client, server) = UnixStream::pair().expect("the sockets are created");
         let null = || OwnedFd::from(std::fs::File::open("/dev/null").expect("/dev/null opens"));
-        let passed = PassedMount { connection: null(), standby: null(), bare: None };
+        let passed = PassedMount { connection: null(), supervisor: null(), bare: None };
         passed.send(client.as_fd(), b"mount\n").expect("the message is sent");
         let mut bytes = [0; 64];
         let mut received = None;
