@@ -31,9 +31,10 @@ const FN_NAME_MAX: usize = 60;
 const FOLDER_FILES_MAX: usize = 20;
 
 /// Ranks of the crates. A crate may use only crates of lower ranks.
-const RANKS: [(&str, u8); 19] = [
+const RANKS: [(&str, u8); 20] = [
     ("larder-core", 0),
     ("larder-gate", 1),
+    ("larder-pages", 1),
     ("larder-policy", 1),
     ("larder-protocol", 1),
     ("larder-store", 1),

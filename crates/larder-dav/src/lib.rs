@@ -27,7 +27,6 @@
 
 mod archive;
 mod body;
-mod browser;
 mod call;
 mod conditions;
 mod date;
@@ -54,8 +53,6 @@ mod xml_writer;
 
 pub use archive::{RequestedArchive, Sums};
 pub use body::Body;
-pub use browser::guard;
-pub use browser::page::{PAGE_POLICY, page_start};
 pub use dialect::{Dialect, HistoryPlace, file_id_of, node_of};
 pub use failure::{Reason, refused};
 pub use history::earlier::EarlierState;
@@ -289,7 +286,7 @@ impl DavService {
                 Err(failure) => Err(failure),
             };
             let mut response = answer.unwrap_or_else(|failure| failure.into_response(&line));
-            browser::guard(response.headers_mut());
+            larder_pages::guard(response.headers_mut());
             response
         })
     }

@@ -10,7 +10,7 @@ use super::proxy::public_url::{PublicUrl, is_of_host};
 use super::proxy::{Client, Proxies, forwarded, inner_urls};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use http::header::{self, HeaderName, HeaderValue};
+use http::header::{self, HeaderValue};
 use http::uri::Authority;
 use http::{HeaderMap, Method, Request, StatusCode};
 use larder_core::ErrorKind;
@@ -27,8 +27,6 @@ pub(crate) const CSRF_TOKEN: &str = "x-csrf-token";
 /// Header in which a browser says how the request came about: `navigate` if the user opens the address.
 /// Source: the same, § 2.2.
 const FETCH_MODE: &str = "sec-fetch-mode";
-/// Content security policy of answers that are not pages: they may load and run nothing.
-const POLICY: HeaderValue = HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'");
 
 /// The host names that a request may contain.
 #[derive(Clone, Debug, Default)]
@@ -235,18 +233,6 @@ fn is_foreign(headers: &HeaderMap, hosts: [Option<&Authority>; 2]) -> bool {
     let is_own = |origin: &str| hosts.into_iter().flatten().any(|host| is_of_host(origin, host));
     let origins = headers.get_all(header::ORIGIN);
     origins.into_iter().any(|origin| !origin.to_str().is_ok_and(is_own))
-}
-
-/// Adds security headers to an answer that is not a user's file. Headers that are already set stay.
-pub(crate) fn harden(headers: &mut HeaderMap) {
-    for (name, value) in [
-        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
-        (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
-        (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
-    ] {
-        headers.entry(name).or_insert(value);
-    }
 }
 
 #[cfg(test)]

@@ -1,34 +1,18 @@
-//! Pages for browsers: escaped text, headers that prevent them from loading or running anything, and the
-//! forms that they send. `larder-dav` has their common look.
+//! Pages of text and forms, and the forms that they send. `larder-pages` has their look and their headers.
 
 use axum::body::{Body, to_bytes};
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use larder_dav::{PAGE_POLICY, page_start};
+use larder_pages::{PageKind, page_start};
 use larder_protocol::bytes_of;
 
 /// The longest form, in bytes: a name, a password and a code, percent-encoded.
 const FORM_MAX_BYTES: usize = 8 << 10;
-const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 
-/// Returns a page. Text in `content` that is not its own must be [`escaped`].
+/// Returns a page. Text in `content` that is not its own must be [`larder_pages::escaped`].
 pub(crate) fn page(status: StatusCode, content: &str) -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, HTML),
-        (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
-        // A cache must not show the page of one client to another.
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        // With `no-referrer`, browsers would send forms as if they came from another site. Source: WHATWG
-        // Fetch, append a request `Origin` header.
-        (header::REFERRER_POLICY, HeaderValue::from_static("same-origin")),
-    ];
     let start = page_start("Larder", "narrow");
-    (status, headers, format!("{start}{content}</main></body></html>\n")).into_response()
-}
-
-/// Escapes text for a page, also for an attribute in double quotes.
-pub(crate) fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    (status, PageKind::Form.headers(), format!("{start}{content}</main></body></html>\n")).into_response()
 }
 
 /// A form that a page has sent. Source: WHATWG URL § 5, application/x-www-form-urlencoded.
@@ -64,11 +48,6 @@ mod tests {
         assert_eq!(form.field("name").as_deref(), Some("Jörg B"));
         assert_eq!(form.field("password").as_deref(), Some("a&b=c+"));
         assert_eq!((form.field("user"), form.field("code")), (None, None));
-    }
-
-    #[test]
-    fn escaped_text_is_neither_markup_nor_the_end_of_a_value() {
-        assert_eq!(escaped(r#"<b title="&lt;">"#), "&lt;b title=&quot;&amp;lt;&quot;&gt;");
     }
 
     #[test]

@@ -13,6 +13,7 @@ use axum::{Extension, Router};
 use larder_core::Result;
 use larder_drive::{Drive, Usage};
 use larder_gate::Coding;
+use larder_pages::PageKind;
 use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -99,20 +100,13 @@ pub fn router(shown: PagesState) -> Router {
 
 /// Returns the page of the web app, which shows what the address names.
 async fn app(request: Request) -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8")),
-        (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(larder_web::POLICY)),
-        // With `no-referrer`, browsers would send forms as if they came from another site.
-        (header::REFERRER_POLICY, HeaderValue::from_static("same-origin")),
-        // It names the present files of the app.
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
-    ];
-    (headers, larder_web::page(BasePath::from_request(request.extensions()))).into_response()
+    (PageKind::App.headers(), larder_web::page(BasePath::from_request(request.extensions()))).into_response()
 }
 
 /// Returns a file of the web app.
 async fn asset(uri: Uri, headers: HeaderMap) -> Response {
-    let Some(asset) = larder_web::asset(uri.path().trim_start_matches('/')) else {
+    let path = uri.path().trim_start_matches('/');
+    let Some(asset) = larder_web::asset(path) else {
         return StatusCode::NOT_FOUND.into_response();
     };
     let kept = if asset.is_immutable { "public, max-age=31536000, immutable" } else { "no-cache" };
@@ -121,7 +115,7 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
         (header::CACHE_CONTROL, kept),
         (header::VARY, "accept-encoding"),
     ];
-    let policy = asset.policy.map(|policy| [(header::CONTENT_SECURITY_POLICY, policy)]);
+    let policy = larder_pages::worker_headers(path);
     let offers = headers.get_all(header::ACCEPT_ENCODING).iter();
     let offers = offers.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let without_zstd = offers.filter(|offer| !offer.trim_ascii().starts_with(b"zstd"));

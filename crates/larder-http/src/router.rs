@@ -100,11 +100,11 @@ impl Web {
         let is_refusal = response.status().is_client_error() || response.status().is_server_error();
         if is_file && is_refusal {
             // This layer may have refused it. The WebDAV service has set these headers already.
-            larder_dav::guard(response.headers_mut());
+            larder_pages::guard(response.headers_mut());
         }
         // Files have their own headers, which let a browser show them.
         if !is_file || is_refusal {
-            browser::harden(response.headers_mut());
+            larder_pages::harden(response.headers_mut());
         }
         if is_of_page && response.status() == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, PAGE_CHALLENGE);

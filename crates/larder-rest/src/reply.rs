@@ -13,13 +13,6 @@ use serde_json::Value;
 /// The result of a handler.
 pub(crate) type Outcome = Result<Reply, Failure>;
 
-const HTML: &str = "text/html; charset=utf-8";
-/// A page may load and run nothing. Its style is in it.
-const PAGE_POLICY: HeaderValue = HeaderValue::from_static(
-    "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; \
-     frame-ancestors 'none'",
-);
-
 /// A successful reply.
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
@@ -142,17 +135,15 @@ impl Reply {
 
 impl Content {
     fn into_response(self) -> Response<Body> {
-        let (media, text) = match self {
+        let (mut response, is_page) = match self {
             Content::Nothing => return answer::empty(StatusCode::NO_CONTENT),
-            Content::Json(text) => (answer::JSON, text),
-            Content::Page(text) => (HTML, text),
+            Content::Json(text) => (answer::bytes(answer::JSON, text), false),
+            Content::Page(text) => (answer::bytes("text/html", text), true),
         };
-        let mut response = answer::bytes(media, text);
-        let headers = response.headers_mut();
         // It is specific to one user and soon outdated.
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        if media == HTML {
-            headers.insert(header::CONTENT_SECURITY_POLICY, PAGE_POLICY);
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        if is_page {
+            response.headers_mut().extend(larder_pages::PageKind::Reference.headers());
         }
         response
     }

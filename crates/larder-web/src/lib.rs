@@ -1,5 +1,5 @@
-//! The web app as a server sends it: the files that `npm run build` made from `ui/`, and the content policy
-//! of its page. The app itself is in `ui/`; building Larder needs no Node.
+//! The web app as a server sends it: the files that `npm run build` made from `ui/`. The app itself is in
+//! `ui/`; building Larder needs no Node. `larder-pages` has its content policies.
 //!
 //! See `docs/decisions/0480-the-web-app-has-few-parts.md`.
 
@@ -9,19 +9,6 @@ use std::io::Read;
 /// The first steps of the addresses at which the app shows a page. `ui/src/app.tsx` has the pages.
 pub const PAGES: [&str; 10] =
     ["deleted", "devices", "links", "p", "phone", "recent", "search", "server", "settings", "starred"];
-
-/// The content security policy of the page. It allows what comes from this server only, and no inline code.
-/// Solid writes its templates as HTML, which the policy `default` of `ui/src/trusted-types.ts` allows.
-/// Source: W3C Content Security Policy Level 3, W3C Trusted Types.
-pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; \
-    media-src 'self' blob:; font-src 'self'; connect-src 'self'; worker-src 'self'; manifest-src 'self'; \
-    form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
-    trusted-types default";
-
-/// The policy of the worker that reads PDF files. It decodes scans with WebAssembly, and can reach nothing.
-const PDF_POLICY: &str = "default-src 'none'; script-src 'wasm-unsafe-eval'";
-/// The policy of the service worker, which requests the files of the app.
-const WORKER_POLICY: &str = "default-src 'none'; connect-src 'self'";
 
 /// The built files by their paths, compressed with gzip.
 static FILES: &[(&str, &[u8])] = &include!(concat!(env!("OUT_DIR"), "/files.rs"));
@@ -35,8 +22,6 @@ pub struct Asset {
     pub media: &'static str,
     /// True if its name changes with its content, so that browsers can keep it.
     pub is_immutable: bool,
-    /// The content security policy, for a worker: that of its page does not apply to it.
-    pub policy: Option<&'static str>,
 }
 
 impl Asset {
@@ -60,11 +45,7 @@ pub fn asset(path: &str) -> Option<Asset> {
         "woff2" => "font/woff2",
         _ => return None,
     };
-    let policy = match path {
-        "service-worker.js" => Some(WORKER_POLICY),
-        _ => path.starts_with("assets/pdf.worker").then_some(PDF_POLICY),
-    };
-    Some(Asset { gzip, media, is_immutable: path.starts_with("assets/"), policy })
+    Some(Asset { gzip, media, is_immutable: path.starts_with("assets/") })
 }
 
 /// Returns the page of the app. `base` is the path below which the server runs, without a slash at its end.

@@ -8,7 +8,6 @@
 //! from the disk.
 
 use crate::body::{Arrival, Batches, Body, NextBytes, SHORT_BYTES, StartedBody};
-use crate::browser;
 use crate::call::DavCall;
 use crate::conditions::if_range_holds;
 use crate::failure::Failure;
@@ -93,7 +92,7 @@ pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Res
     if let Some(edge) = thumbnails::asked(call)? {
         return Box::pin(thumbnails::answer(call, node, edge, response)).await;
     }
-    browser::dispose(response.headers_mut(), media);
+    larder_pages::dispose(response.headers_mut(), media);
     let range = call.headers().get(header::RANGE).and_then(|value| value.to_str().ok());
     let asked = match range {
         // Source: RFC 9110 § 14.2, ranges are for GET only.
@@ -386,5 +385,62 @@ impl Batches for FileBytes {
             into.push_back(bytes);
         }
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_passive(media: &str) -> bool {
+        let mut headers = http::HeaderMap::new();
+        larder_pages::dispose(&mut headers, media);
+        headers.is_empty()
+    }
+
+    #[test]
+    fn only_types_without_scripts_are_shown_inline() {
+        for name in
+            ["a.png", "a.jpg", "a.webp", "a.mp4", "a.mp3", "a.txt", "a.md", "a.pdf", "a.json", "a.csv"]
+        {
+            assert!(is_passive(media_type(name)), "{name}: {}", media_type(name));
+        }
+        let active = [
+            "a.html",
+            "a.htm",
+            "a.HTML",
+            "a.xhtml",
+            "a.xht",
+            "a.svg",
+            "a.svgz",
+            "a.xml",
+            "a.xsl",
+            "a.xslt",
+            "a.rss",
+            "a.atom",
+            "a.mathml",
+            "a.js",
+            "a.mjs",
+            "a.swf",
+            "a.mht",
+            "a.mhtml",
+            "a.eml",
+            "a.wasm",
+            "a.hta",
+            "a.shtml",
+            "a.rdf",
+            "a.vml",
+            "a.dtd",
+            "a.css",
+            "a",
+            ".txt",
+            "a.unknown",
+            "a.appcache",
+            "a.ics",
+            "a.zip",
+        ];
+        for name in active {
+            assert!(!is_passive(media_type(name)), "{name}: {}", media_type(name));
+        }
     }
 }

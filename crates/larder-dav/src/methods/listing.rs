@@ -2,16 +2,15 @@
 //! length.
 
 use crate::body::{Batches, Body};
-use crate::browser::page;
 use crate::call::DavCall;
 use crate::path::ParsedUrl;
 use crate::walk::{BATCH_BYTES, ENTRIES_PER_BATCH_MAX, Walk, WalkStep};
 use crate::xml_writer::escape;
 use bytes::Bytes;
-use http::header::{self, HeaderValue};
 use http::{Method, Response};
 use larder_core::{ByteSize, Name, Node, Result, Timestamp, name_text, percent};
 use larder_drive::{Drive, HeldStates, LocalState};
+use larder_pages::{PageKind, page_start};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -35,7 +34,7 @@ pub(crate) enum Audience {
 pub(crate) fn page(call: &DavCall, folder: Option<&Node>) -> Response<Body> {
     let name = call.place.name(&call.service.settings.projects);
     let title = name.map_or("Projects".into(), |name| name.to_string_lossy().into_owned());
-    answer(call, page::SANDBOXED, || {
+    answer(call, PageKind::Folder, || {
         let head = head(&title, &link_above(call), "", "");
         match folder {
             Some(folder) => entries(call, folder, head, Audience::Members),
@@ -44,12 +43,10 @@ pub(crate) fn page(call: &DavCall, folder: Option<&Node>) -> Response<Body> {
     })
 }
 
-/// Returns a page with this policy. Its body is made only for GET.
-pub(crate) fn answer(call: &DavCall, policy: HeaderValue, body: impl FnOnce() -> Body) -> Response<Body> {
+/// Returns a page of this kind. Its body is made only for GET.
+pub(crate) fn answer(call: &DavCall, kind: PageKind, body: impl FnOnce() -> Body) -> Response<Body> {
     let mut response = Response::new(Body::empty());
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-    headers.insert(header::CONTENT_SECURITY_POLICY, policy);
+    response.headers_mut().extend(kind.headers());
     if call.method() != Method::HEAD {
         *response.body_mut() = body();
     }
@@ -59,7 +56,7 @@ pub(crate) fn answer(call: &DavCall, policy: HeaderValue, body: impl FnOnce() ->
 /// Returns a page up to the first entry. `above`, `below` and `commands` are HTML above its title, below it
 /// and beside it.
 pub(crate) fn head(title: &str, above: &str, below: &str, commands: &str) -> Vec<u8> {
-    let start = page::page_start(title, "");
+    let start = page_start(title, "");
     let title = escape(&name_text::visible(title));
     format!(
         "{start}<div class=\"bar\"><div>{above}<h1>{title}</h1>{below}</div>{commands}</div>\n<table>\

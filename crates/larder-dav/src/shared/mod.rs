@@ -12,8 +12,7 @@ pub use received::{DropFolder, FilePublisher};
 
 use crate::archive;
 use crate::body::Body;
-use crate::browser;
-use crate::browser::page::{GALLERY_POLICY, PAGE_POLICY};
+use larder_pages::PageKind;
 use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::methods::listing::{self, Audience};
@@ -82,7 +81,7 @@ impl ShareService {
     /// Creates a service below the prefix of `settings`. It has threads of its own, so that links do not take
     /// those of users.
     pub fn new(settings: DavSettings) -> Self {
-        let gate = Gate::new(settings.limits.jobs, settings.budget.clone());
+        let gate = Gate::new(settings.jobs, settings.budget.clone());
         Self { settings, gate }
     }
 
@@ -109,11 +108,7 @@ impl ShareService {
                 // The reason may name the machine that has the file, and say when it was used.
                 *response.body_mut() = Body::whole(AWAY.into());
             }
-            // With `no-referrer`, browsers would send the form as if it came from another site. Source:
-            // WHATWG Fetch, append a request `Origin` header.
-            let referrer = HeaderValue::from_static("same-origin");
-            response.headers_mut().insert(header::REFERRER_POLICY, referrer);
-            browser::guard(response.headers_mut());
+            larder_pages::guard_shared(response.headers_mut());
             response
         })
     }
@@ -167,7 +162,7 @@ impl ShareService {
             let head = listing::head(&name.to_string_lossy(), &above, &about, &commands);
             listing::entries(call, &found.node, head, texts.audience)
         };
-        Ok(listing::answer(call, GALLERY_POLICY, page))
+        Ok(listing::answer(call, PageKind::SharedFolder, page))
     }
 
     /// Returns the call of a request about `shared`.
@@ -223,7 +218,7 @@ async fn single_file(call: &Arc<DavCall>, texts: &PageTexts, node: Node) -> Resu
             let place = call.lane.call(place).await?;
             let about = [place.as_str(), &texts.about].into_iter().filter(|text| !text.is_empty());
             let about = about.collect::<Vec<_>>().join(", ");
-            Ok(listing::answer(call, PAGE_POLICY, || listing::single(call, &texts.name, &node, &about)))
+            Ok(listing::answer(call, PageKind::SharedFile, || listing::single(call, &texts.name, &node, &about)))
         }
         [only] if *only == texts.name => content(call, FoundNode { node, entry: None }).await,
         _ => Err(missing(call)),

@@ -2,7 +2,6 @@
 
 use super::{ShareService, SharedNode, logged};
 use crate::body::Body;
-use crate::browser;
 use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::methods::put::{self, FILE_MODE};
@@ -132,7 +131,7 @@ fn without_sizes(failure: Failure) -> Failure {
 
 fn refusal(failure: Failure, line: &RequestLine) -> Refusal {
     let mut response = failure.into_response(line);
-    browser::guard(response.headers_mut());
+    larder_pages::guard(response.headers_mut());
     Box::new(response)
 }
 

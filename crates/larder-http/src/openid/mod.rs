@@ -7,7 +7,7 @@ mod id_token;
 pub mod pages;
 pub mod provider;
 
-use super::html::escaped;
+use larder_pages::escaped;
 use larder_rest::PROVIDER_LOG_IN;
 use larder_team::Team;
 

@@ -1,13 +1,14 @@
 //! A folder that takes files and shows none: browsers send them with a form, programs by PUT.
 
 use super::form::Form;
-use crate::html::{escaped, page};
+use crate::html::page;
 use crate::request_body::RequestBody;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{Method, Request, StatusCode, header};
 use larder_core::{Error, Name, Result};
 use larder_dav::{DropFolder, FilePublisher, ShareService, SharedNode};
+use larder_pages::escaped;
 
 /// The methods that the address of such a folder takes.
 const ALLOWED: &str = "GET, HEAD, POST, PUT";

@@ -6,7 +6,6 @@
 pub(crate) mod user_lock;
 
 use crate::body::Body;
-use crate::browser;
 use crate::call::DavCall;
 use crate::dialect::instance_id;
 use crate::methods::get::media_type;
@@ -129,7 +128,7 @@ impl DavService {
                 Err(failure) => Err(failure),
             };
             let mut response = answer.unwrap_or_else(|failure| failure.into_response(&line));
-            browser::guard(response.headers_mut());
+            larder_pages::guard(response.headers_mut());
             response
         })
     }
