@@ -32,6 +32,7 @@ mod xattrs;
 pub use mount::attach::{is_available, may_mount};
 pub use mount::further::mount_also;
 pub use mount::mount_stack::{HIDDEN_MAX, cover, hidden_below, is_abandoned, is_cover, mount_point};
+pub use mount::mountinfo::{KIND, listed_path};
 pub use mount::passed_mount::{MountRequest, PassedMount, peer};
 pub use mount::supervisor::supervise;
 pub use mounted::{FuseMount, serve_passed, spawn};

@@ -5,18 +5,15 @@
 //! source is trusted only for mounts by root and by the current user.
 
 use larder_core::{Error, Result};
+use larder_fuse::{KIND, listed_path};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use std::collections::HashSet;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// File system type of Larder mounts in /proc/mounts.
-pub const KIND: &str = "fuse.larder";
 /// Maximum time for the process of a mount to answer.
 const RESPONSE_WAIT: Duration = Duration::from_secs(2);
 
@@ -141,32 +138,12 @@ pub fn parse(table: &[u8]) -> Vec<MountEntry> {
         let options = String::from_utf8_lossy(fields.next().unwrap_or_default());
         let options = options.split(',').map(str::to_owned).collect();
         (kind == KIND.as_bytes()).then(|| MountEntry {
-            source: unescaped(source),
-            dir: unescaped(dir),
+            source: listed_path(source),
+            dir: listed_path(dir),
             options,
         })
     };
     table.split(|byte| *byte == b'\n').filter_map(mount).collect()
-}
-
-/// Decodes a field, in which space, tab, newline and backslash are octal escapes.
-fn unescaped(field: &[u8]) -> PathBuf {
-    let mut bytes = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((&first, tail)) = rest.split_first() {
-        let octal = tail.get(..3).and_then(|digits| std::str::from_utf8(digits).ok());
-        match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()).filter(|_| first == b'\\') {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &tail[3..];
-            }
-            None => {
-                bytes.push(first);
-                rest = tail;
-            }
-        }
-    }
-    PathBuf::from(OsString::from_vec(bytes))
 }
 
 #[cfg(test)]

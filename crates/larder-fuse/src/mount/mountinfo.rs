@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 /// The file system type of Larder mounts.
-pub(crate) const KIND: &str = "fuse.larder";
+pub const KIND: &str = "fuse.larder";
 
 /// A device number. Source: makedev(3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,20 +90,19 @@ fn parse(line: &[u8]) -> Option<Entry> {
     let id = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
     let (major, minor) = std::str::from_utf8(fields.nth(1)?).ok()?.split_once(':')?;
     let device = DeviceNumber { major: major.parse().ok()?, minor: minor.parse().ok()? };
-    let path = |field| PathBuf::from(OsString::from_vec(unescape(field)));
     let words = |field| String::from_utf8_lossy(field).split(',').map(str::to_owned).collect();
     let is_whole = fields.next()? == b"/";
-    let mountpoint = path(fields.next()?);
+    let mountpoint = listed_path(fields.next()?);
     let flags = words(fields.next()?);
     let mut fields = fields.skip_while(|field| *field != b"-").skip(1);
     let kind = String::from_utf8_lossy(fields.next()?).into_owned();
-    let source = path(fields.next()?);
+    let source = listed_path(fields.next()?);
     let options = words(fields.next()?);
     Some(Entry { id, device, is_whole, mountpoint, flags, kind, source, options })
 }
 
-/// Replaces octal escapes such as `\040` for a space.
-fn unescape(field: &[u8]) -> Vec<u8> {
+/// Decodes a path in a table of mounts, which has octal escapes such as `\040` for a space.
+pub fn listed_path(field: &[u8]) -> PathBuf {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((byte, after)) = rest.split_first() {
@@ -123,7 +122,7 @@ fn unescape(field: &[u8]) -> Vec<u8> {
             }
         }
     }
-    out
+    OsString::from_vec(out).into()
 }
 
 /// Returns true if a process holds or waits for a lock of flock(2) or fcntl(2) on `inode` of `device`.
