@@ -1,9 +1,11 @@
 //! Dates in the formats of HTTP and WebDAV, formatted fast enough for listings of 100 000 entries. All times
 //! are in UTC, also those of MS-DOS in zip archives.
 
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use larder_core::Timestamp;
 
-const DAYS: [&[u8; 3]; 7] = [b"Thu", b"Fri", b"Sat", b"Sun", b"Mon", b"Tue", b"Wed"];
+const DAYS: [&[u8; 3]; 7] = [b"Mon", b"Tue", b"Wed", b"Thu", b"Fri", b"Sat", b"Sun"];
 const MONTHS: [&[u8; 3]; 12] =
     [b"Jan", b"Feb", b"Mar", b"Apr", b"May", b"Jun", b"Jul", b"Aug", b"Sep", b"Oct", b"Nov", b"Dec"];
 
@@ -11,31 +13,13 @@ const MONTHS: [&[u8; 3]; 12] =
 const DOS_FIRST_S: i64 = 315_532_800;
 const DOS_LAST_S: i64 = 4_354_819_198;
 
-struct Civil {
-    year: i64,
-    month: usize,
-    day: u8,
-    weekday: usize,
-    second_of_day: i64,
+/// Splits Unix seconds, which a [`Timestamp`] can hold, into a calendar date.
+fn civil(secs: i64) -> DateTime {
+    Offset::UTC.to_datetime(jiff::Timestamp::from_second(secs).unwrap_or_default())
 }
 
-/// Splits Unix seconds into a calendar date. Source: Howard Hinnant, "chrono-compatible low-level
-/// date algorithms", civil_from_days.
-fn civil(secs: i64) -> Civil {
-    let days = secs.div_euclid(86_400);
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = (day_of_year - (153 * month_from_march + 2) / 5 + 1) as u8;
-    let month = ((month_from_march + 2) % 12) as usize;
-    let year = year_of_era + era * 400 + i64::from(month < 2);
-    Civil { year, month, day, weekday: days.rem_euclid(7) as usize, second_of_day: secs.rem_euclid(86_400) }
-}
-
-fn digits(out: &mut Vec<u8>, mut value: i64, width: usize) {
+fn digits(out: &mut Vec<u8>, value: impl Into<i16>, width: usize) {
+    let mut value = value.into();
     let start = out.len();
     out.resize(start + width, 0);
     for digit in out[start..].iter_mut().rev() {
@@ -44,39 +28,39 @@ fn digits(out: &mut Vec<u8>, mut value: i64, width: usize) {
     }
 }
 
-fn clock(out: &mut Vec<u8>, second_of_day: i64) {
-    digits(out, second_of_day / 3600, 2);
+fn clock(out: &mut Vec<u8>, date: DateTime) {
+    digits(out, date.hour(), 2);
     out.push(b':');
-    digits(out, second_of_day / 60 % 60, 2);
+    digits(out, date.minute(), 2);
     out.push(b':');
-    digits(out, second_of_day % 60, 2);
+    digits(out, date.second(), 2);
 }
 
 /// Writes `Sun, 06 Nov 1994 08:49:37 GMT`. Source: RFC 9110 § 5.6.7.
 pub(crate) fn http(out: &mut Vec<u8>, time: Timestamp) {
     let date = civil(time.secs());
-    out.extend_from_slice(DAYS[date.weekday]);
+    out.extend_from_slice(DAYS[date.weekday().to_monday_zero_offset() as usize]);
     out.extend_from_slice(b", ");
-    digits(out, date.day.into(), 2);
+    digits(out, date.day(), 2);
     out.push(b' ');
-    out.extend_from_slice(MONTHS[date.month]);
+    out.extend_from_slice(MONTHS[date.month() as usize - 1]);
     out.push(b' ');
-    digits(out, date.year, 4);
+    digits(out, date.year(), 4);
     out.push(b' ');
-    clock(out, date.second_of_day);
+    clock(out, date);
     out.extend_from_slice(b" GMT");
 }
 
 /// Writes `1994-11-06T08:49:37Z`. Source: RFC 3339, as RFC 4918 § 15.1 requires.
 pub(crate) fn rfc3339(out: &mut Vec<u8>, time: Timestamp) {
     let date = civil(time.secs());
-    digits(out, date.year, 4);
+    digits(out, date.year(), 4);
     out.push(b'-');
-    digits(out, date.month as i64 + 1, 2);
+    digits(out, date.month(), 2);
     out.push(b'-');
-    digits(out, date.day.into(), 2);
+    digits(out, date.day(), 2);
     out.push(b'T');
-    clock(out, date.second_of_day);
+    clock(out, date);
     out.push(b'Z');
 }
 
@@ -84,10 +68,9 @@ pub(crate) fn rfc3339(out: &mut Vec<u8>, time: Timestamp) {
 /// time becomes the nearest one that does. Source: PKWARE APPNOTE § 4.4.6.
 pub(crate) fn dos(time: Timestamp) -> [u16; 2] {
     let date = civil(time.secs().clamp(DOS_FIRST_S, DOS_LAST_S));
-    let second = date.second_of_day;
-    let clock = ((second / 3600) << 11) | ((second / 60 % 60) << 5) | (second % 60 / 2);
-    let day = ((date.year - 1980) << 9) | ((date.month as i64 + 1) << 5) | i64::from(date.day);
-    [clock as u16, day as u16]
+    let clock = ((date.hour() as u16) << 11) | ((date.minute() as u16) << 5) | (date.second() as u16 / 2);
+    let day = ((date.year() as u16 - 1980) << 9) | ((date.month() as u16) << 5) | date.day() as u16;
+    [clock, day]
 }
 
 /// Parses any of the three forms of an HTTP date, from the year 1601 on; `None` for anything else. A time
@@ -121,22 +104,8 @@ pub(crate) fn parse_secs(text: &str) -> Option<i64> {
     if clock.next().is_some() || !(1601..=9999).contains(&year) || hour > 23 || minute > 59 || second > 60 {
         return None;
     }
-    let day = number(day)?;
-    let secs = days(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second;
-    // The 31st of February is another day.
-    let date = civil(secs - second);
-    (date.month == month && i64::from(date.day) == day).then_some(secs)
-}
-
-/// Returns the number of days since 1970. Source: as for [`civil`], days_from_civil.
-fn days(year: i64, month: usize, day: i64) -> i64 {
-    let year_from_march = year - i64::from(month < 2);
-    let era = year_from_march.div_euclid(400);
-    let year_of_era = year_from_march.rem_euclid(400);
-    let month_from_march = (month as i64 + 10) % 12;
-    let day_of_year = (153 * month_from_march + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
+    let day = jiff::civil::Date::new(year as i16, month as i8 + 1, number(day)?.try_into().ok()?).ok()?;
+    Some(day.duration_since(jiff::civil::date(1970, 1, 1)).as_secs() + hour * 3600 + minute * 60 + second)
 }
 
 /// Parses at most four digits.
