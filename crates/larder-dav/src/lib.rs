@@ -79,38 +79,19 @@ use request_line::RequestLine;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// The most concurrent calls of the drive; further calls wait in a queue.
-pub const JOBS: usize = 128;
+/// The default of [`DavSettings::jobs`].
+const JOBS: usize = 128;
 /// The longest XML body, in bytes.
-pub const XML_BYTES: usize = 1 << 20;
+const XML_BYTES: usize = 1 << 20;
 /// The longest lifetime of a lock without a refresh, in seconds: a week.
-pub const LOCK_S: u64 = 7 * 24 * 3600;
+const LOCK_S: u64 = 7 * 24 * 3600;
 /// Memory of one response that is sent in several batches: two batches, and the bytes that the
 /// socket has not accepted yet.
 const ANSWER_BYTES: usize = 1 << 20;
 /// Bytes of memory for each byte of an XML body: its text and its parsed elements.
 const XML_COST: usize = 4;
 /// The most ranges in one GET.
-pub const RANGES: usize = 64;
-
-/// Limits for one request.
-#[derive(Clone, Copy, Debug)]
-pub struct RequestLimits {
-    /// The most concurrent calls of the drive.
-    pub jobs: usize,
-    /// The longest XML body, in bytes.
-    pub xml_bytes: usize,
-    /// The longest lifetime of a lock without a refresh, in seconds.
-    pub lock_s: u64,
-    /// The most ranges in one GET.
-    pub ranges: usize,
-}
-
-impl Default for RequestLimits {
-    fn default() -> Self {
-        Self { jobs: JOBS, xml_bytes: XML_BYTES, lock_s: LOCK_S, ranges: RANGES }
-    }
-}
+const RANGES: usize = 64;
 
 /// Settings of the WebDAV service.
 #[derive(Clone, Debug)]
@@ -128,8 +109,8 @@ pub struct DavSettings {
     pub gid: u32,
     /// Fills a slice with unpredictable bytes.
     pub random: fn(&mut [u8]),
-    /// Limits for one request.
-    pub limits: RequestLimits,
+    /// The most concurrent calls of the drive; further calls wait in a queue.
+    pub jobs: usize,
     /// Memory for the bodies of requests, shared with the other doors.
     pub budget: MemoryBudget,
     /// The extensions of WebDAV that clients expect.
@@ -151,7 +132,7 @@ impl DavSettings {
             uid,
             gid,
             random,
-            limits: RequestLimits::default(),
+            jobs: JOBS,
             budget: MemoryBudget::default(),
             dialect: Dialect::default(),
             thumbnails: None,
@@ -225,7 +206,7 @@ impl Service {
 impl DavService {
     /// Creates a service for `drive`, which all projects in `settings` show.
     pub fn new(drive: Arc<Drive>, settings: DavSettings) -> Self {
-        let gate = Gate::new(settings.limits.jobs, settings.budget.clone());
+        let gate = Gate::new(settings.jobs, settings.budget.clone());
         let drives = settings.projects.iter().map(|_| drive.clone()).collect();
         let settings = Arc::new(settings);
         Self(Arc::new(Service { drive, project: 0, drives, root: NodeId::ROOT, settings, gate }))
@@ -298,9 +279,7 @@ async fn admit(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Fai
     let length = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
     let bytes = match call.method().as_str() {
         "PUT" | "PATCH" => length.min(INTAKE_BYTES),
-        "PROPFIND" | "PROPPATCH" | "MKCOL" | "LOCK" | "REPORT" | "SEARCH" => {
-            XML_COST * length.min(call.service.settings.limits.xml_bytes)
-        }
+        "PROPFIND" | "PROPPATCH" | "MKCOL" | "LOCK" | "REPORT" | "SEARCH" => XML_COST * length.min(XML_BYTES),
         _ => 0,
     };
     let room = if bytes > 0 { Some(call.lane.room(bytes).await?) } else { None };
@@ -350,20 +329,18 @@ async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, 
     }
 }
 
-/// Reads a whole body into memory.
+/// Reads a whole XML body into memory.
 ///
 /// # Errors
-/// 413 if it is longer than `limit` bytes; 400 if the connection breaks.
-async fn whole(mut body: Incoming, limit: usize) -> Result<Vec<u8>, Failure> {
+/// 413 if it is longer than [`XML_BYTES`]; 400 if the connection breaks.
+async fn whole(mut body: Incoming) -> Result<Vec<u8>, Failure> {
     let mut out = Vec::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Failure::bad_request(format!("request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        if out.len() + data.len() > limit {
-            return Err(Failure::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format!("request body exceeds {limit} bytes"),
-            ));
+        if out.len() + data.len() > XML_BYTES {
+            let what = format!("request body exceeds {XML_BYTES} bytes");
+            return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, what));
         }
         out.extend_from_slice(&data);
     }

@@ -146,9 +146,7 @@ fn requested_range(call: &DavCall, tag: &str, size: u64) -> RequestedRange {
     let text = |name: HeaderName| call.headers().get(name).and_then(|value| value.to_str().ok());
     let is_same = text(header::IF_RANGE).is_none_or(|wanted| wanted.trim() == tag);
     match text(header::RANGE) {
-        Some(range) if is_same && call.method() == Method::GET => {
-            ranges::parse(range, size, call.service.settings.limits.ranges)
-        }
+        Some(range) if is_same && call.method() == Method::GET => ranges::parse(range, size, crate::RANGES),
         _ => RequestedRange::Whole,
     }
 }

@@ -100,7 +100,7 @@ pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Res
             if call.method() == Method::GET
                 && if_range_holds(call.headers(), node, || call.service.etag(node)) =>
         {
-            ranges::parse(range, size, call.service.settings.limits.ranges)
+            ranges::parse(range, size, crate::RANGES)
         }
         _ => RequestedRange::Whole,
     };

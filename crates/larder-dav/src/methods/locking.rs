@@ -32,7 +32,7 @@ struct LockInfo {
 /// Answers LOCK. Without a body, it refreshes a lock.
 pub(crate) async fn lock(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     call.may_write()?;
-    let body = whole(body, call.service.settings.limits.xml_bytes).await?;
+    let body = whole(body).await?;
     let wanted = if body.is_empty() { None } else { Some(LockInfo::parse(call.depth()?, &body)?) };
     let timeout_s = timeout_s(&call)?;
     let lane = call.lane.clone();
@@ -95,7 +95,7 @@ impl LockInfo {
 /// Returns the requested lifetime: the first value that is understood counts. Source: RFC 4918
 /// § 10.7.
 fn timeout_s(call: &DavCall) -> Result<u64, Failure> {
-    let limit = call.service.settings.limits.lock_s;
+    let limit = crate::LOCK_S;
     let wanted = call.text("timeout")?.unwrap_or_default().split(',').find_map(|one| {
         let one = one.trim();
         if one.eq_ignore_ascii_case("infinite") {

@@ -18,7 +18,7 @@ const FOLDER_MODE: u16 = 0o755;
 /// Answers MKCOL.
 pub(crate) async fn mkcol(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     call.may_write()?;
-    if !whole(body, call.service.settings.limits.xml_bytes).await?.is_empty() {
+    if !whole(body).await?.is_empty() {
         return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "MKCOL takes no body"));
     }
     let mtime = RequestedTime::from_call(&call)?;

@@ -137,7 +137,7 @@ fn top(call: &DavCall, place: &ParsedUrl) -> Result<First, Failure> {
 /// Reads from the body of a request which properties it asks for.
 pub(crate) async fn read_request(call: &DavCall, body: Incoming) -> Result<RequestedProps, Failure> {
     let is_windows = call.text("user-agent").ok().flatten().is_some_and(|agent| agent.contains("Microsoft"));
-    parse(&whole(body, call.service.settings.limits.xml_bytes).await?, is_windows)
+    parse(&whole(body).await?, is_windows)
 }
 
 /// Parses the request body. An empty body means allprop. Source: RFC 4918 § 9.1.

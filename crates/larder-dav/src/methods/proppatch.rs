@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// Answers PROPPATCH.
 pub(crate) async fn proppatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     call.may_write()?;
-    let body = whole(body, call.service.settings.limits.xml_bytes).await?;
+    let body = whole(body).await?;
     let source = String::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(&source)?;
     if !root.is_dav("propertyupdate") {

@@ -12,7 +12,6 @@ pub use received::{DropFolder, FilePublisher};
 
 use crate::archive;
 use crate::body::Body;
-use larder_pages::PageKind;
 use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::methods::listing::{self, Audience};
@@ -26,6 +25,7 @@ use http::{Method, Response, StatusCode, Uri, request};
 use larder_core::{Error, Name, Node, Role};
 use larder_drive::{Drive, HeldStates, SeenBy};
 use larder_gate::{AccountCheck, Gate, Lane};
+use larder_pages::PageKind;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -218,7 +218,9 @@ async fn single_file(call: &Arc<DavCall>, texts: &PageTexts, node: Node) -> Resu
             let place = call.lane.call(place).await?;
             let about = [place.as_str(), &texts.about].into_iter().filter(|text| !text.is_empty());
             let about = about.collect::<Vec<_>>().join(", ");
-            Ok(listing::answer(call, PageKind::SharedFile, || listing::single(call, &texts.name, &node, &about)))
+            Ok(listing::answer(call, PageKind::SharedFile, || {
+                listing::single(call, &texts.name, &node, &about)
+            }))
         }
         [only] if *only == texts.name => content(call, FoundNode { node, entry: None }).await,
         _ => Err(missing(call)),

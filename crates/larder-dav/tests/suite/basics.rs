@@ -178,7 +178,7 @@ fn every_405_lists_the_allowed_methods() {
 
 #[test]
 fn viewers_cannot_change_anything() {
-    let server = Server::with(Default::default(), larder_core::Role::Viewer);
+    let server = Server::with(larder_core::Role::Viewer);
     for method in ["PUT", "MKCOL", "DELETE", "PROPPATCH", "LOCK", "PATCH", "COPY", "MOVE"] {
         assert_eq!(server.status(method, "/dav/home/x", &[("Destination", "/dav/home/y")]), 403, "{method}");
     }

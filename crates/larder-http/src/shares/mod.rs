@@ -25,7 +25,7 @@ use axum::response::Response;
 use downloads::{DownloadKey, Downloads};
 use http::{Method, Request, StatusCode};
 use larder_core::{Error, ErrorKind, Name, Result};
-use larder_dav::{DavSettings, RequestLimits, ShareService, SharedNode};
+use larder_dav::{DavSettings, ShareService, SharedNode};
 use larder_drive::Actor;
 use larder_gate::AccountCheck;
 use larder_team::{OpenShare, ShareLink};
@@ -50,8 +50,7 @@ pub struct Shares {
 impl Shares {
     /// Serves the links of the team of `auth`, with the settings of WebDAV besides the prefix.
     pub fn new(auth: Arc<Auth>, dav: DavSettings, guard: Arc<RequestGuard>) -> Self {
-        let limits = RequestLimits { jobs: JOBS, ..dav.limits };
-        let service = ShareService::new(DavSettings { prefix: PREFIX.to_owned(), limits, ..dav });
+        let service = ShareService::new(DavSettings { prefix: PREFIX.to_owned(), jobs: JOBS, ..dav });
         let passwords = Passwords::new(auth.clone(), guard);
         Self { auth, service, passwords, downloads: Arc::default() }
     }

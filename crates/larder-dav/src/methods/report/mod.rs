@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// Answers REPORT.
 pub(crate) async fn report(call: &Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     let settings = &call.service.settings;
-    let asked = parse(&whole(body, settings.limits.xml_bytes).await?)?;
+    let asked = parse(&whole(body).await?)?;
     let folder = match call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
         Resolved::Top => NodeId::ROOT,
         Resolved::Known(FoundNode { node, .. }) => node.id,

@@ -47,7 +47,7 @@ struct Match {
 
 /// Answers SEARCH. The service has all projects of the user.
 pub(crate) async fn search(call: &Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
-    let (asked, search) = parse(&whole(body, call.service.settings.limits.xml_bytes).await?)?;
+    let (asked, search) = parse(&whole(body).await?)?;
     if search.scope.first().map(Name::as_bytes) != Some(call.user.name.as_bytes()) {
         return Err(Error::not_found("the scope of the search does not exist").into());
     }

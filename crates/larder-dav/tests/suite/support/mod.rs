@@ -6,7 +6,7 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use larder_core::{DrivePath, Node, Role, Timestamp};
-use larder_dav::{Body, DavService, DavSettings, RequestLimits, User};
+use larder_dav::{Body, DavService, DavSettings, User};
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts};
 use larder_store::KvCatalog;
 use larder_store::faulty::{Faults, Faulty};
@@ -63,13 +63,12 @@ pub struct Server {
 
 impl Server {
     pub fn start() -> Self {
-        Self::with(RequestLimits::default(), Role::Owner)
+        Self::with(Role::Owner)
     }
 
-    pub fn with(limits: RequestLimits, role: Role) -> Self {
+    pub fn with(role: Role) -> Self {
         let clock = Clock::manual(Timestamp::new(START_S, 0));
-        let mut settings = DavSettings::home(0, 0, noise);
-        settings.limits = limits;
+        let settings = DavSettings::home(0, 0, noise);
         let memory = (Arc::new(MemoryChunks::default()), Arc::new(empty(&clock)));
         Self::over(memory, clock, settings, role)
     }
