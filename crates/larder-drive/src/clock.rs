@@ -70,6 +70,11 @@ impl Clock {
         }
     }
 
+    /// Returns [`Clock::monotonic`] in nanoseconds. Enough for 292 years without a reboot.
+    pub fn uptime_ns(&self) -> i64 {
+        i64::try_from(self.monotonic().as_nanos()).unwrap_or(i64::MAX)
+    }
+
     /// Returns an id of the boot from which [`Clock::monotonic`] counts; `None` if the system has none.
     /// Source: random(4), boot_id.
     pub fn boot(&self) -> Option<String> {

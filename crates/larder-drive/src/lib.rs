@@ -26,7 +26,6 @@ mod fragment;
 mod history;
 mod horizon;
 mod keyed_locks;
-mod known_time;
 mod locks;
 pub mod maintenance;
 mod maintenance_lock;

@@ -11,6 +11,7 @@ pub mod conflict;
 pub mod duration;
 pub mod folder_sync;
 mod invalid_input;
+pub mod known_time;
 pub mod network_mode;
 pub mod plan;
 pub mod push;

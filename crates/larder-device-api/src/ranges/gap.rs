@@ -2,6 +2,8 @@
 //!
 //! Ranges are granted by time and in sequence. A clock that was once years ahead left few ranges after the
 //! last one and millions of unused ones before it. These are granted by time too, in a sequence of their own.
+//!
+//! See `docs/decisions/0376-id-ranges-follow-a-clock-that-is-ahead.md`.
 
 use super::range_in;
 use larder_core::{Error, NodeId, RANGE_BITS, Result};

@@ -1,13 +1,13 @@
 //! The purge of history, and its protection against a wrong clock.
 //!
-//! Purged history is gone for good, so its age is measured in [known time](crate::known_time). A deletion
-//! that was committed while the clock was far behind carries a time that is too old. After one, nothing is
-//! purged until a whole history period has passed.
+//! Purged history is gone for good, so its age is measured in [known time](larder_policy::known_time). A
+//! deletion that was committed while the clock was far behind carries a time that is too old. After one,
+//! nothing is purged until a whole history period has passed.
 
 use super::shared_time::SharedTime;
-use crate::known_time::HOUR_NS;
 use crate::{Clock, Commits};
 use larder_core::{Result, Timestamp};
+use larder_policy::known_time::HOUR_NS;
 use larder_store::{Catalog, Commit, Durability, Op};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -58,8 +58,7 @@ impl Retention {
         }
         self.known_time.store()?;
         // Plus an hour, because commits by a clock that is behind are recorded at most once an hour.
-        let until =
-            Timestamp(self.known_time.known().behind.0.saturating_add(age_ns).saturating_add(HOUR_NS));
+        let until = Timestamp(self.known_time.behind().0.saturating_add(age_ns).saturating_add(HOUR_NS));
         if age_ns > 0 && accepted < until {
             tracing::warn!(until_s = until.secs(), "clock was behind during a commit; postponing the purge");
             return Ok(Purged { count: 0, clock_ahead, waits_until: Some(until) });
@@ -95,7 +94,7 @@ impl Retention {
     /// that is based on a slow clock would pass as soon as the clock is corrected.
     pub fn known_now(&self) -> Timestamp {
         self.look_at_clock();
-        self.known_time.known().at
+        self.known_time.known()
     }
 
     /// Returns how long replaced and deleted versions are kept, in nanoseconds.

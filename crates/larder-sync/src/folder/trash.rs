@@ -1,13 +1,17 @@
 //! Decides what stays in the trash of a synchronised folder. Its size is counted seldom, because it may have
 //! many files.
 //!
-//! The trash may have the only copy of a file, so a wrong clock must not empty it. It ages by the uptime of
-//! the machine. The clock only shows how long the machine was off, and counts up to a limit.
+//! The trash may have the only copy of a file, so a wrong clock must not empty it. It ages by
+//! [known time](larder_policy::known_time), as history does. But no user confirms a clock for the trash. So a
+//! clock that is too far ahead counts once as the longest leap, and is then followed as a clock of its own.
+//!
+//! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
 use super::entry::LocalEntry;
 use super::root::{PARTS, Root, TRASH};
 use larder_core::{Result, Timestamp};
 use larder_drive::Clock;
+use larder_policy::known_time::{DAY_NS, KnownTime, leap_max_ns};
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -16,12 +20,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
 /// Retention of items in the trash.
 const KEPT_NS: i64 = 30 * DAY_NS;
-/// The maximum time by which the trash ages while the machine is off. So a wrong clock removes only its older
-/// half.
-const OFF_MAX_NS: i64 = KEPT_NS / 2;
 /// Maximum number of remembered clocks. Most machines have one, and those that lose their time two.
 const CLOCKS_MAX: usize = 8;
 /// Maximum size of the trash. Items that the present run has put there stay in any case.
@@ -44,7 +44,7 @@ impl Trash {
     pub(super) fn clean(&mut self, root: &Root, data: &Path, clock: &Clock) {
         let added_bytes = root.trashed_bytes();
         self.bytes = self.bytes.map(|bytes| bytes + added_bytes);
-        let uptime_ns = uptime_ns(clock);
+        let uptime_ns = clock.uptime_ns();
         let is_recent = self.cleaned_ns.is_some_and(|at_ns| uptime_ns - at_ns < DAY_NS);
         let is_small = added_bytes == 0 || self.bytes.is_some_and(|bytes| bytes <= MAX_BYTES);
         if is_recent && is_small {
@@ -68,7 +68,7 @@ impl Trash {
 #[derive(Default, Serialize, Deserialize)]
 struct Ages {
     /// What the clock would show now if it had not been set since an earlier cleaning, the latest first. Each
-    /// differs from the others by more than [`OFF_MAX_NS`].
+    /// differs from the others by more than the longest leap.
     clocks: Vec<Timestamp>,
     /// The uptime at the last cleaning, and the boot from which it counts.
     uptime_ns: i64,
@@ -93,21 +93,24 @@ impl Ages {
     /// Adds the time that has passed since the last cleaning.
     fn grow(&mut self, clock: &Clock) {
         let now = clock.now();
-        let uptime_ns = uptime_ns(clock);
+        let uptime_ns = clock.uptime_ns();
         let boot = clock.boot();
-        let passed_ns = if boot.is_some() && boot == self.boot {
-            uptime_ns.saturating_sub(self.uptime_ns).max(0)
-        } else {
-            let last = self.clocks.iter().min_by_key(|last| last.0.abs_diff(now.0));
-            last.map_or(0, |last| now.0.saturating_sub(last.0).clamp(0, OFF_MAX_NS))
-        };
+        let leap_max_ns = leap_max_ns(KEPT_NS);
+        let last = self.clocks.iter().copied().min_by_key(|last| last.0.abs_diff(now.0)).unwrap_or(now);
+        let mut known = KnownTime::new(last);
+        if boot.is_some() && boot == self.boot {
+            // The first cleaning of a boot takes the only leap.
+            known = KnownTime { at: last, uptime_ns: Some(self.uptime_ns), leapt_ns: leap_max_ns };
+        }
+        known.advance(now.min(Timestamp(last.0.saturating_add(leap_max_ns))), uptime_ns, leap_max_ns);
+        let passed_ns = known.at.0.saturating_sub(last.0);
         self.runs.values_mut().for_each(|age_ns| *age_ns = age_ns.saturating_add(passed_ns));
         // If the clock is set back and forth, the same period counts only once. After a time far ahead, the
         // right one counts again.
         let mut is_known = false;
         for time in &mut self.clocks {
             time.0 = time.0.saturating_add(passed_ns);
-            if time.0.abs_diff(now.0) <= OFF_MAX_NS as u64 {
+            if time.0.abs_diff(now.0) <= leap_max_ns.unsigned_abs() {
                 *time = now.max(*time);
                 is_known = true;
             }
@@ -119,11 +122,6 @@ impl Ages {
         self.uptime_ns = uptime_ns;
         self.boot = boot;
     }
-}
-
-/// Returns the uptime in nanoseconds.
-fn uptime_ns(clock: &Clock) -> i64 {
-    i64::try_from(clock.monotonic().as_nanos()).unwrap_or(i64::MAX)
 }
 
 /// Removes what earlier runs have put into the trash too long ago. Returns the folders of the others, the
