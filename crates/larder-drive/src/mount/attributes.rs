@@ -103,9 +103,7 @@ impl Mount {
     /// `Locked`.
     pub fn set_size(&self, actor: &Actor, id: NodeId, size: u64, handle: Option<Handle>) -> Result<()> {
         if let Some(handle) = handle {
-            let open = self.table.handle(handle)?;
-            open.for_writing(handle)?;
-            return open.file.resize(size);
+            return self.table.writer(handle)?.file.resize(size);
         }
         let flags = OpenFlags { write: true, ..OpenFlags::default() };
         let handle = self.open(actor, id, flags)?;

@@ -1,7 +1,6 @@
 //! A limit on the memory that all open files use together for one purpose. No caller waits for memory:
 //! without it, written bytes go to a staging file, and manifests are read again when they are needed.
 
-use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -50,11 +49,9 @@ impl Reservation {
 
     /// Sets the reservation to `bytes`, even if that exceeds the limit.
     pub fn set(&mut self, bytes: usize) {
-        let used = &self.budget.used;
-        match bytes.cmp(&self.bytes) {
-            Less => drop(used.fetch_sub(self.bytes - bytes, Ordering::Relaxed)),
-            Equal => return,
-            Greater => drop(used.fetch_add(bytes - self.bytes, Ordering::Relaxed)),
+        if bytes != self.bytes {
+            // The addition wraps around if the reservation shrinks.
+            self.budget.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
         }
         self.bytes = bytes;
     }

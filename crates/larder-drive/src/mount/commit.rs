@@ -115,10 +115,8 @@ impl WorkingFile {
             return Ok(None);
         }
         let snapshot = self.snapshot()?;
-        let stored = self.store(&snapshot, RemoteContent::Zeros).and_then(|manifest| {
-            let chunks = self.shared.drive.chunks();
-            manifest.to_head(|id, page| chunks.put(&snapshot.lease, &id, page).map(drop))
-        });
+        let stored =
+            self.store(&snapshot, RemoteContent::Zeros).and_then(|made| self.store_head(&snapshot, &made));
         self.undo();
         Ok(Some(StoredChanges { head: stored?, mtime: snapshot.mtime, _lease: snapshot.lease }))
     }
@@ -134,30 +132,21 @@ impl WorkingFile {
         }
         let snapshot = self.snapshot()?;
         let published = self.store(&snapshot, elsewhere).and_then(|manifest| {
-            let chunks = self.shared.drive.chunks();
-            let head = manifest.to_head(|id, page| chunks.put(&snapshot.lease, &id, page).map(drop))?;
+            let head = self.store_head(&snapshot, &manifest)?;
             let is_there = self.publish(&snapshot, &head, durability)?;
             Ok((manifest, is_there.then_some(head)))
         });
-        match published {
-            Ok((manifest, Some(head))) => {
-                *self.hold.lock() = hold;
-                self.note_commit(snapshot, manifest, head);
-                self.data.lock().interim_since =
-                    (durability == Durability::Power).then(|| self.shared.drive.now());
-                Ok(true)
-            }
+        let (manifest, head) = published.inspect_err(|_| self.undo())?;
+        let Some(head) = head else {
             // The catalog does not refer to the new chunks: the changes stay uncommitted, and the lease
             // protects them.
-            Ok((manifest, None)) => {
-                self.set_base(&snapshot, manifest);
-                Ok(false)
-            }
-            Err(error) => {
-                self.undo();
-                Err(error)
-            }
-        }
+            self.set_base(&snapshot, manifest);
+            return Ok(false);
+        };
+        *self.hold.lock() = hold;
+        self.note_commit(snapshot, manifest, head);
+        self.data.lock().interim_since = (durability == Durability::Power).then(|| self.shared.drive.now());
+        Ok(true)
     }
 
     /// Returns true if there is nothing to publish. A version that an fsync published is final once a writer
@@ -178,16 +167,9 @@ impl WorkingFile {
     pub fn consolidate(&self) -> Result<()> {
         let _turn = self.commit_lock.lock();
         let snapshot = self.snapshot()?;
-        match self.store(&snapshot, RemoteContent::Fetched) {
-            Ok(manifest) => {
-                self.set_base(&snapshot, manifest);
-                Ok(())
-            }
-            Err(error) => {
-                self.undo();
-                Err(error)
-            }
-        }
+        let manifest = self.store(&snapshot, RemoteContent::Fetched).inspect_err(|_| self.undo())?;
+        self.set_base(&snapshot, manifest);
+        Ok(())
     }
 
     /// Returns true if dropping this file would lose no changes.
@@ -254,23 +236,16 @@ impl WorkingFile {
         let material = SnapshotMaterial { file: self, snapshot, manifest: Manifest::default(), elsewhere };
         let mut rechunker = Rechunker::new(material);
         let (tail_at, tail) = &snapshot.tail;
-        let mut failed = None;
-        let _ = walk(&[&snapshot.layer], &snapshot.base, 0..*tail_at, &mut |fragment| {
+        let walked = walk(&[&snapshot.layer], &snapshot.base, 0..*tail_at, &mut |fragment| {
             let is_apart = elsewhere != RemoteContent::Fetched && fragment.is_whole_chunk();
             let taken = if is_apart {
                 rechunker.part().and_then(|()| rechunker.add(fragment)).and_then(|()| rechunker.part())
             } else {
                 rechunker.add(fragment)
             };
-            match taken {
-                Ok(()) => ControlFlow::Continue(()),
-                Err(error) => {
-                    failed = Some(error);
-                    ControlFlow::Break(())
-                }
-            }
+            taken.map_or_else(ControlFlow::Break, ControlFlow::Continue)
         });
-        failed.map_or(Ok(()), Err)?;
+        walked.break_value().map_or(Ok(()), Err)?;
         rechunker.bytes(tail)?;
         let manifest = rechunker.finish()?.manifest;
         if manifest.size_bytes() != snapshot.size {
@@ -279,15 +254,13 @@ impl WorkingFile {
         Ok(manifest)
     }
 
+    /// Stores the pages of a manifest, and returns its head.
+    fn store_head(&self, snapshot: &Snapshot, manifest: &Manifest) -> Result<Head> {
+        manifest.to_head(|id, page| self.shared.drive.chunks().put(&snapshot.lease, &id, page).map(drop))
+    }
+
     /// Publishes a new version. Returns false if the file was removed.
     fn publish(&self, snapshot: &Snapshot, head: &Head, durability: Durability) -> Result<bool> {
-        let content = |mtime| Op::SetContent {
-            node: self.id,
-            head: head.clone(),
-            mtime,
-            interim: self.data.lock().interim(self.shared.drive.now()),
-            base: Some(snapshot.head.clone()),
-        };
         let actor = Actor::of_mount(self.shared.mount, 0, 0);
         let mut refused = 0;
         for _ in 0..REVIVALS_MAX {
@@ -299,7 +272,13 @@ impl WorkingFile {
             let is_revived = revival.is_some();
             let _publishing = self.publish_lock.lock();
             let held = self.live.lock().held().map(|attrs| Op::SetAttrs { node: self.id, attrs });
-            let content = content(self.mtime_after(snapshot.mtime));
+            let content = Op::SetContent {
+                node: self.id,
+                head: head.clone(),
+                mtime: self.mtime_after(snapshot.mtime),
+                interim: self.data.lock().interim(self.shared.drive.now()),
+                base: Some(snapshot.head.clone()),
+            };
             let ops = self.shown_ctime()?.into_iter().chain(revival).chain(held).chain([content]).collect();
             // Locks were checked when the file was opened for writing, and none can be taken since.
             match self.shared.drive.commits().commit_unchecked(&actor, Vec::new(), ops, durability) {

@@ -153,9 +153,7 @@ impl Mount {
     /// `Invalid` for a wrong handle; `TooLarge`; `NoSpace`; errors of the store, also for bytes of earlier
     /// writes that could not be stored since.
     pub fn write(&self, handle: Handle, offset: u64, data: &[u8]) -> Result<usize> {
-        let open = self.table.handle(handle)?;
-        open.for_writing(handle)?;
-        open.file.write(Some(offset), data)
+        self.table.writer(handle)?.file.write(Some(offset), data)
     }
 
     /// Writes `data` at the current end of the file, also while other handles write. Otherwise the same as
@@ -164,9 +162,7 @@ impl Mount {
     /// # Errors
     /// Same as [`Mount::write`].
     pub fn append(&self, handle: Handle, data: &[u8]) -> Result<usize> {
-        let open = self.table.handle(handle)?;
-        open.for_writing(handle)?;
-        open.file.write(None, data)
+        self.table.writer(handle)?.file.write(None, data)
     }
 
     /// Publishes all changes of the file, as close(2) does. When this returns, other doors see them, and they
@@ -255,22 +251,21 @@ impl Mount {
     /// # Errors
     /// Returns the first error. The other files are published nevertheless.
     pub fn sync_all(&self) -> Result<()> {
-        let mut result = Ok(());
-        for file in self.table.all() {
-            match file.commit(Durability::Process) {
-                Ok(_) => self.table.drop_saved(file.id),
-                Err(error) => result = result.and(Err(self.named(file.id, error))),
-            }
-        }
-        result.and(self.drive.chunks().sync())
+        self.publish_all(|_, error| Err(error))
     }
 
-    /// Adds the path of the file to an error.
-    pub(super) fn named(&self, id: NodeId, error: Error) -> Error {
-        match self.drive.path_of(id) {
-            Ok(path) => error.about(path),
-            Err(_) => error,
+    /// Does the same, and leaves each file whose commit fails to `rescue`.
+    pub(super) fn publish_all(&self, rescue: fn(&WorkingFile, Error) -> Result<()>) -> Result<()> {
+        let mut result = Ok(());
+        for file in self.table.all() {
+            let saved = file.commit(Durability::Process).map(|_| self.table.drop_saved(file.id));
+            let Err(error) = saved.or_else(|error| rescue(&file, error)) else { continue };
+            result = result.and(Err(match self.drive.path_of(file.id) {
+                Ok(path) => error.about(path),
+                Err(_) => error,
+            }));
         }
+        result.and(self.drive.chunks().sync())
     }
 
     /// Publishes a draft that is about to get another name, so that other doors see a file under that name.

@@ -17,26 +17,17 @@ impl Mount {
     /// Returns the first error. The other files are published nevertheless. If changes had to go into a
     /// separate file, the error names that file.
     pub fn save_last(&self) -> Result<()> {
-        let mut result = Ok(());
-        for file in self.table.all() {
-            let saved = match file.commit(Durability::Process) {
-                Err(error) if lacks_content(&error) => self.create_separate_file(&file, error),
-                saved => saved.map(|_| self.table.drop_saved(file.id)),
-            };
-            result = result.and(saved.map_err(|error| self.named(file.id, error)));
-        }
-        result.and(self.drive.chunks().sync())
+        self.publish_all(|file, why| if lacks_content(&why) { save_separately(file, why) } else { Err(why) })
     }
+}
 
-    /// Stores the changes of `file` in a new file next to it. The returned error names that file.
-    fn create_separate_file(&self, file: &WorkingFile, why: Error) -> Result<()> {
-        let Some(kept) = file.salvage()? else { return Ok(()) };
-        let beside = match file.create_separate_file(&kept.head, kept.mtime, Durability::Process) {
-            Err(error) if error.kind() == ErrorKind::Exists => return Err(why),
-            beside => beside?.name,
-        };
-        let what =
-            format!("changes were saved in \"{beside}\", with zeros for content that could not be read");
-        Err(Error::new(why.kind(), what).with_source(why))
-    }
+/// Stores the changes in a new file next to `file`. The returned error names that file.
+fn save_separately(file: &WorkingFile, why: Error) -> Result<()> {
+    let Some(kept) = file.salvage()? else { return Ok(()) };
+    let beside = match file.create_separate_file(&kept.head, kept.mtime, Durability::Process) {
+        Err(error) if error.kind() == ErrorKind::Exists => return Err(why),
+        beside => beside?.name,
+    };
+    let what = format!("changes were saved in \"{beside}\", with zeros for content that could not be read");
+    Err(Error::new(why.kind(), what).with_source(why))
 }

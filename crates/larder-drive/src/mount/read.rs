@@ -10,7 +10,7 @@ use crate::fetch::{Bodies, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
 use bytes::Bytes;
 use larder_core::{Error, NodeId, Result};
 use larder_store::Lease;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The result of [`Mount::start_read`].
@@ -156,12 +156,7 @@ impl WorkingFile {
         let offset = range.start;
         let end = data.size.min(range.end);
         let mut fragments = Vec::new();
-        if offset < end.min(data.settled_end()) {
-            data.walk(offset, end.min(data.settled_end()), &mut |fragment| {
-                fragments.push(fragment);
-                ControlFlow::Continue(())
-            });
-        }
+        data.each(offset..end, |fragment| fragments.push(fragment));
         let mut staged = Vec::new();
         for fragment in fragments.iter().filter(|fragment| fragment.backing == BackingStore::Staged) {
             staged.push(data.staging.part(fragment.at, fragment.len)?);
@@ -202,10 +197,7 @@ impl WorkingFile {
     fn soon(&self, data: &OpenFileData, range: Range<u64>) -> Chunks {
         let mut chunks = Chunks::new();
         if let Some(ahead) = self.ahead.lock().read(&range, data.size) {
-            data.walk(ahead.start, ahead.end.min(data.settled_end()), &mut |fragment| {
-                add(&mut chunks, &fragment);
-                ControlFlow::Continue(())
-            });
+            data.each(ahead, |fragment| add(&mut chunks, &fragment));
         }
         chunks
     }

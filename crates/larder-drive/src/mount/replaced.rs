@@ -190,9 +190,7 @@ impl Mount {
     /// # Errors
     /// `Invalid` for a wrong handle; `TooLarge`; `NoSpace`; same as [`Mount::node_at`].
     pub fn resize_at(&self, inode: Inode, handle: Handle, size: u64) -> Result<Node> {
-        let open = self.table.handle(handle)?;
-        open.for_writing(handle)?;
-        open.file.resize(size)?;
+        self.table.writer(handle)?.file.resize(size)?;
         self.node_at(inode)
     }
 

@@ -18,8 +18,7 @@ impl Mount {
     /// `Invalid` for an empty range or a wrong handle; `TooLarge`; `NoSpace` if the range does not fit on the
     /// disk; `QuotaExceeded`.
     pub fn allocate(&self, handle: Handle, offset: u64, len: u64, how: Allocate) -> Result<()> {
-        let open = self.table.handle(handle)?;
-        open.for_writing(handle)?;
+        let open = self.table.writer(handle)?;
         if len == 0 {
             return Err(Error::invalid("fallocate: the range is empty"));
         }
@@ -54,8 +53,7 @@ impl Mount {
     /// if the first bytes are only at the server of this device. The kernel then reads and writes them.
     pub fn copy_range(&self, from: FileOffset, to: FileOffset, len: u64) -> Result<u64> {
         let source = self.table.handle(from.handle)?;
-        let target = self.table.handle(to.handle)?;
-        target.for_writing(to.handle)?;
+        let target = self.table.writer(to.handle)?;
         let from = from.offset;
         let at = to.offset;
         if at >= SIZE_MAX_BYTES {
@@ -131,7 +129,9 @@ impl WorkingFile {
         if clears && offset < until {
             ranges.push((offset, until - offset));
         } else if !clears {
-            data.each_hole(offset, until, |hole| ranges.push((hole.at, hole.len)));
+            data.each(offset..until, |part| {
+                ranges.extend((part.backing == BackingStore::Hole).then_some((part.at, part.len)))
+            });
         }
         if ranges.is_empty() && !is_longer {
             return Ok(());
@@ -157,16 +157,10 @@ impl WorkingFile {
             return Ok(if what == Seek::Data { offset } else { data.size });
         }
         let settled = data.settled_end();
-        let mut found = None;
-        if offset < settled {
-            data.walk(offset, settled, &mut |fragment| {
-                if (fragment.backing == BackingStore::Hole) == (what == Seek::Hole) {
-                    found = Some(fragment.at);
-                    return ControlFlow::Break(());
-                }
-                ControlFlow::Continue(())
-            });
-        }
+        let found = data.walk(offset..settled, |fragment| {
+            let is_it = (fragment.backing == BackingStore::Hole) == (what == Seek::Hole);
+            if is_it { ControlFlow::Break(fragment.at) } else { ControlFlow::Continue(()) }
+        });
         match (found, what) {
             (Some(at), _) => Ok(at),
             (None, Seek::Hole) => Ok(data.size),
@@ -182,28 +176,21 @@ impl WorkingFile {
         self.wait_for_cut(&mut data);
         let lease = data.lease.clone();
         let to = to.min(data.size);
-        let below = to.min(data.settled_end());
         let mut parts = Vec::new();
         let mut room = COPIED_MAX_BYTES;
-        let mut failed = None;
-        if from < below {
-            data.walk(from, below, &mut |fragment| {
-                if fragment.backing != BackingStore::Staged {
-                    parts.push(CopyPart::Fragment(fragment));
-                    return ControlFlow::Continue(());
-                }
-                let len = fragment.len.min(room);
-                room -= len;
-                match data.staging.part(fragment.at, len).and_then(|part| part.bytes()) {
-                    Ok(bytes) => parts.push(CopyPart::Bytes(bytes)),
-                    Err(error) => failed = Some(error),
-                }
-                if room == 0 || failed.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            });
-        }
-        failed.map_or(Ok(()), Err)?;
-        if room == 0 {
-            return Ok((parts, lease));
+        let stopped = data.walk(from..to, |fragment| {
+            if fragment.backing != BackingStore::Staged {
+                parts.push(CopyPart::Fragment(fragment));
+                return ControlFlow::Continue(());
+            }
+            let len = fragment.len.min(room);
+            room -= len;
+            let read = data.staging.part(fragment.at, len).and_then(|part| part.bytes());
+            let read = read.map(|bytes| parts.push(CopyPart::Bytes(bytes)));
+            if room == 0 || read.is_err() { ControlFlow::Break(read) } else { ControlFlow::Continue(()) }
+        });
+        if let Some(read) = stopped {
+            return read.map(|()| (parts, lease));
         }
         if let Some(stream) = data.stream.as_ref().filter(|stream| to > from.max(stream.start())) {
             for bytes in stream.slices(from.max(stream.start()), to) {

@@ -302,10 +302,7 @@ impl OpenFileTable {
         if self.unsaved.load(Ordering::Relaxed) == 0 {
             return Vec::new();
         }
-        let of = |shard: &Mutex<Files>| -> Vec<_> {
-            shard.lock().all().filter(|slot| slot.handles == 0).map(|slot| slot.file.clone()).collect()
-        };
-        self.files.iter().flat_map(of).collect()
+        self.files_where(|slot| slot.handles == 0)
     }
 
     /// Retries to save the files whose last close could not. Stops at the first failure, because the next
@@ -332,8 +329,15 @@ impl OpenFileTable {
 
     /// Returns all open files.
     pub fn all(&self) -> Vec<Arc<WorkingFile>> {
-        let files = self.files.iter();
-        files.flat_map(|shard| shard.lock().all().map(|slot| slot.file.clone()).collect::<Vec<_>>()).collect()
+        self.files_where(|_| true)
+    }
+
+    fn files_where(&self, is_wanted: fn(&Slot) -> bool) -> Vec<Arc<WorkingFile>> {
+        let mut files = Vec::new();
+        for shard in &self.files {
+            files.extend(shard.lock().all().filter(|slot| is_wanted(slot)).map(|slot| slot.file.clone()));
+        }
+        files
     }
 
     /// Makes open files drop their manifests, except those that are in use or have changes.
@@ -352,18 +356,17 @@ impl OpenFileTable {
     }
 
     /// Returns the open file behind a handle.
-    ///
-    /// # Errors
-    /// `Invalid`.
     pub fn handle(&self, handle: Handle) -> Result<Arc<Open>> {
         let open = self.handles[handle.0 as usize % SHARDS].read().get(&handle.0).cloned();
         open.ok_or_else(|| bad(handle))
     }
 
+    /// Returns the open file behind a handle that is open for writing.
+    pub fn writer(&self, handle: Handle) -> Result<Arc<Open>> {
+        Some(self.handle(handle)?).filter(|open| open.flags.write).ok_or_else(|| bad(handle))
+    }
+
     /// Removes a handle.
-    ///
-    /// # Errors
-    /// `Invalid`.
     pub fn remove(&self, handle: Handle) -> Result<Arc<Open>> {
         let open = self.handles[handle.0 as usize % SHARDS].write().remove(&handle.0);
         open.ok_or_else(|| bad(handle))
@@ -372,14 +375,4 @@ impl OpenFileTable {
 
 fn bad(handle: Handle) -> Error {
     Error::invalid(format!("handle {} is closed, or not open for writing", handle.0))
-}
-
-impl Open {
-    /// Checks that the handle is open for writing.
-    ///
-    /// # Errors
-    /// `Invalid`.
-    pub fn for_writing(&self, handle: Handle) -> Result<()> {
-        if self.flags.write { Ok(()) } else { Err(bad(handle)) }
-    }
 }

@@ -7,13 +7,8 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 /// The most blocks that wait. A writer that finds the queue full cuts its block itself.
 const QUEUE_MAX: usize = 4;
 
-enum Message<Job> {
-    Cut(Job),
-    Stop,
-}
-
-/// The queue of blocks to cut.
-pub(super) struct Queue<Job>(SyncSender<Message<Job>>);
+/// The queue of blocks to cut. `None` ends the thread.
+pub(super) struct Queue<Job>(SyncSender<Option<Job>>);
 
 impl<Job: Send + 'static> Queue<Job> {
     /// Creates the queue and starts the thread that calls `cut` for each job. If that fails, writers cut
@@ -22,7 +17,7 @@ impl<Job: Send + 'static> Queue<Job> {
         let (sender, receiver) = sync_channel(QUEUE_MAX);
         let queue = Arc::new(Queue(sender));
         let run = move |_: &Self| {
-            while let Ok(Message::Cut(job)) = receiver.recv() {
+            while let Ok(Some(job)) = receiver.recv() {
                 cut(job);
             }
         };
@@ -35,19 +30,15 @@ impl<Job: Send + 'static> Queue<Job> {
 
     /// Queues a job, or returns it if the queue is full.
     pub fn offer(&self, job: Job) -> Result<(), Job> {
-        match self.0.try_send(Message::Cut(job)) {
-            Ok(()) => Ok(()),
-            Err(TrySendError::Full(Message::Cut(job)) | TrySendError::Disconnected(Message::Cut(job))) => {
-                Err(job)
-            }
-            Err(_) => unreachable!("the queue returns the job that was sent"),
-        }
+        self.0
+            .try_send(Some(job))
+            .or_else(|(TrySendError::Full(job) | TrySendError::Disconnected(job))| job.map_or(Ok(()), Err))
     }
 }
 
 impl<Job> Stoppable for Queue<Job> {
     fn stop(&self) {
         // Fails only if the thread has ended.
-        let _ = self.0.send(Message::Stop);
+        let _ = self.0.send(None);
     }
 }

@@ -80,7 +80,7 @@ impl Layer {
         for (&at, &(len, backing)) in &below.runs {
             let run = Fragment { at, len, backing };
             let mut gaps = Vec::new();
-            let _ = self.walk(run.at, run.end(), &mut |from, to, backing| {
+            let _ = self.walk::<()>(run.at, run.end(), &mut |from, to, backing| {
                 if backing.is_none() {
                     gaps.push((from, to));
                 }
@@ -91,12 +91,12 @@ impl Layer {
     }
 
     /// Visits every range and every gap of this layer from `from` to `to`, in order.
-    pub fn walk(
+    pub fn walk<B>(
         &self,
         from: u64,
         to: u64,
-        visit: &mut dyn FnMut(u64, u64, Option<BackingStore>) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
+        visit: &mut dyn FnMut(u64, u64, Option<BackingStore>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
         let mut at = from;
         let first = self.runs.range(..=from).next_back().filter(|(at, (len, _))| **at + len > from);
         let start = first.map_or(from, |(at, _)| *at);
@@ -121,7 +121,7 @@ mod tests {
 
     fn runs(layer: &Layer, to: u64) -> Vec<(u64, u64, Option<BackingStore>)> {
         let mut all = Vec::new();
-        let _ = layer.walk(0, to, &mut |from, to, backing| {
+        let _ = layer.walk::<()>(0, to, &mut |from, to, backing| {
             all.push((from, to, backing));
             ControlFlow::Continue(())
         });

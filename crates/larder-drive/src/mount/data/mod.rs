@@ -20,13 +20,12 @@ pub(super) struct Base {
 }
 
 impl Base {
-    fn walk(
+    fn walk<B>(
         &self,
-        from: u64,
-        to: u64,
-        visit: &mut dyn FnMut(Fragment) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
-        let mut at = from;
+        range: Range<u64>,
+        visit: &mut dyn FnMut(Fragment) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let Range { start: mut at, end: to } = range;
         let known = to.min(self.limit);
         if at < known {
             for listed in self.manifest.locate(at) {
@@ -56,13 +55,13 @@ impl Base {
 }
 
 /// Visits the fragments of `range`. The topmost of `layers` that covers a part decides where its bytes are.
-pub(super) fn walk(
+pub(super) fn walk<B>(
     layers: &[&Layer],
     base: &Base,
     range: Range<u64>,
-    visit: &mut dyn FnMut(Fragment) -> ControlFlow<()>,
-) -> ControlFlow<()> {
-    let Some((top, below)) = layers.split_first() else { return base.walk(range.start, range.end, visit) };
+    visit: &mut dyn FnMut(Fragment) -> ControlFlow<B>,
+) -> ControlFlow<B> {
+    let Some((top, below)) = layers.split_first() else { return base.walk(range, visit) };
     if top.is_empty() {
         return walk(below, base, range, visit);
     }
@@ -152,34 +151,31 @@ impl OpenFileData {
         self.stream.as_ref().map_or(self.size, AppendStream::start)
     }
 
-    /// Visits the fragments below the stream.
-    pub fn walk(&self, from: u64, to: u64, visit: &mut dyn FnMut(Fragment) -> ControlFlow<()>) {
-        let base = self.base();
-        let _ = match &self.frozen {
-            Some(frozen) => walk(&[&self.live, frozen], &base, from..to, visit),
-            None => walk(&[&self.live], &base, from..to, visit),
-        };
-    }
-
-    /// Returns the number of bytes in holes from `from` to `to`.
-    pub fn holes_in(&self, from: u64, to: u64) -> u64 {
-        let mut bytes = 0;
-        self.each_hole(from, to, |hole| bytes += hole.len);
-        bytes
-    }
-
-    /// Visits the holes from `from` to `to`. Unwritten ranges do not count.
-    pub fn each_hole(&self, from: u64, to: u64, mut visit: impl FnMut(Fragment)) {
-        let to = to.min(self.settled_end());
-        if from >= to {
-            return;
+    /// Visits the fragments of `range` that lie below the stream, until `visit` breaks with a value.
+    pub fn walk<B>(&self, range: Range<u64>, mut visit: impl FnMut(Fragment) -> ControlFlow<B>) -> Option<B> {
+        let range = range.start..range.end.min(self.settled_end());
+        if range.is_empty() {
+            return None;
         }
-        self.walk(from, to, &mut |fragment| {
-            if fragment.backing == BackingStore::Hole {
-                visit(fragment);
-            }
+        match &self.frozen {
+            Some(frozen) => walk(&[&self.live, frozen], &self.base(), range, &mut visit).break_value(),
+            None => walk(&[&self.live], &self.base(), range, &mut visit).break_value(),
+        }
+    }
+
+    /// Visits all fragments of `range` that lie below the stream.
+    pub fn each(&self, range: Range<u64>, mut visit: impl FnMut(Fragment)) {
+        self.walk::<()>(range, |fragment| {
+            visit(fragment);
             ControlFlow::Continue(())
         });
+    }
+
+    /// Returns the number of bytes in holes from `from` to `to`. Unwritten ranges do not count.
+    pub fn holes_in(&self, from: u64, to: u64) -> u64 {
+        let mut bytes = 0;
+        self.each(from..to, |part| bytes += if part.backing == BackingStore::Hole { part.len } else { 0 });
+        bytes
     }
 
     /// Puts `fragment` on top of the content there, and updates size and hole bytes. Not for ranges of the
@@ -270,22 +266,14 @@ impl OpenFileData {
 
     /// Returns the chunk at the end of the file, if a stream can continue from its start.
     pub fn last_chunk(&self) -> Option<Fragment> {
-        let mut last = None;
-        self.walk(self.size.checked_sub(1)?, self.size, &mut |fragment| {
-            last = Some(fragment);
-            ControlFlow::Continue(())
-        });
-        let BackingStore::Chunk { skip, whole, .. } = last?.backing else { return None };
-        let start = last?.at.checked_sub(u64::from(skip))?;
+        let last = self.walk(self.size.checked_sub(1)?..self.size, ControlFlow::Break)?;
+        let BackingStore::Chunk { skip, whole, .. } = last.backing else { return None };
+        let start = last.at.checked_sub(u64::from(skip))?;
         if u64::from(skip) + 1 != u64::from(whole) || whole as usize >= larder_core::chunker::MAX_BYTES {
             return None;
         }
-        let mut fragments = Vec::new();
-        self.walk(start, self.size, &mut |fragment| {
-            fragments.push(fragment);
-            ControlFlow::Continue(())
-        });
-        matches!(fragments[..], [fragment] if fragment.is_whole_chunk()).then(|| fragments[0])
+        let first = self.walk(start..self.size, ControlFlow::Break)?;
+        (first.is_whole_chunk() && first.end() == self.size).then_some(first)
     }
 
     /// Registers the result of cutting a block.
