@@ -1,5 +1,5 @@
-//! Attributes and extended attributes in a mount. Owner, mode and times of a new file wait in `live` for its
-//! first commit, because programs that copy files set them one by one.
+//! Unpublished → open: attributes and extended attributes in a mount. Owner, mode and times of a new file
+//! wait in `live` for its first commit, because programs that copy files set them one by one.
 //!
 //! See `docs/decisions/0143-attributes-of-new-files-wait-for-the-close.md`.
 

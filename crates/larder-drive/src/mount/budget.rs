@@ -1,5 +1,6 @@
-//! A limit on the memory that all open files use together for one purpose. No caller waits for memory:
-//! without it, written bytes go to a staging file, and manifests are read again when they are needed.
+//! Unpublished changes: a limit on the memory that all open files use together for one purpose. No caller
+//! waits for memory: without it, written bytes go to a staging file, and manifests are read again when they
+//! are needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,5 @@
-//! Publishes the changes of an open file: stores them as chunks, then makes one commit of the catalog.
+//! Unpublished → open, or unsaved. Publishes the changes of an open file: stores them as chunks, then makes
+//! one commit of the catalog.
 //!
 //! Writers continue in the meantime. The changes that are being stored are frozen in a layer of their own,
 //! and new writes go into a layer above it. A failed commit loses none of them: the next one stores them.

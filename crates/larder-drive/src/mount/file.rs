@@ -1,4 +1,5 @@
-//! An open file. All handles of a node share one, so that each of them sees every write at once.
+//! Unpublished changes: an open file. All handles of a node share one, so that each of them sees every write
+//! at once.
 //!
 //! Lock order: `commit_lock`, `publish_lock`, `data`, `live`. The lock on the data is held while bytes are
 //! copied in memory and for calls into the page cache, but never while chunks are read, cut or stored.

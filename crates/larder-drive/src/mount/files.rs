@@ -1,4 +1,4 @@
-//! Files in a mount: creating, opening, reading, writing and publishing.
+//! Start → unpublished → open. Files in a mount: creating, opening, reading, writing and publishing.
 
 use super::file::WorkingFile;
 use super::table::Open;

@@ -1,4 +1,5 @@
-//! The last commit of a mount, which must not lose changes because other content cannot be read.
+//! Unsaved → a separate file: the last commit of a mount, which must not lose changes because other content
+//! cannot be read.
 //!
 //! To store a new byte in the middle of a chunk, the rest of the chunk is needed. If it is damaged, or is
 //! only on the server and cannot be fetched, the changes go into a separate file, with zeros for the missing

@@ -1,5 +1,5 @@
-//! Small inode numbers for nodes with large ids. 32-bit programs cannot open or list files whose number does
-//! not fit into 32 bits, and the ids of nodes that devices create are larger.
+//! Beside the life of a change: small inode numbers for nodes with large ids. 32-bit programs cannot open or
+//! list files whose number does not fit into 32 bits, and the ids of nodes that devices create are larger.
 //!
 //! Ids below 2^31 are their own number. Each block of 65,536 other ids gets the next free numbers when the
 //! first of them is shown. The catalog stores the blocks, so that the numbers, and NFS file handles, stay the

@@ -1,5 +1,5 @@
-//! The inode numbers of a kernel mount. `id_blocks` gives each node a number, which it has until its content
-//! is replaced while it is open.
+//! Replaced files: the inode numbers of a kernel mount. `id_blocks` gives each node a number, which it has
+//! until its content is replaced while it is open.
 //!
 //! The kernel ties cached pages, size and memory mappings to an inode, and a process must keep the content
 //! that it opened. So content that another door puts in its place gets a new number, as if a new file had

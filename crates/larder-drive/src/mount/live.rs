@@ -1,5 +1,5 @@
-//! The attributes of an open file that are not committed yet, or never will be because it has lost its last
-//! name. `show` replaces the attributes in the catalog with them, for stat(2).
+//! Unpublished changes: the attributes of an open file that are not committed yet, or never will be because
+//! it has lost its last name. `show` replaces the attributes in the catalog with them, for stat(2).
 
 use larder_core::{Error, ErrorKind, Head, Node, NodeContent, NodeId, Result, Timestamp};
 use larder_store::Catalog;

@@ -1,4 +1,5 @@
-//! The live view of a drive: a kernel mount, with the unpublished changes of its open files.
+//! The mount, which takes changes from *unpublished* to *open*. It is the live view of a drive for the
+//! kernel, with the unpublished changes of its open files.
 //!
 //! Within a mount, POSIX semantics hold. Every handle of a file sees every write at once, and a file that is
 //! removed while it is open lives until its last handle is closed. All other doors see whole committed

@@ -1,4 +1,4 @@
-//! Names in a mount: looking up, listing, creating, linking, renaming and removing.
+//! Start → open. Names in a mount: looking up, listing, creating, linking, renaming and removing.
 
 use super::live::UnlinkedXattrs;
 use super::{MakeKind, Mount, NewMode, RenameFlags};

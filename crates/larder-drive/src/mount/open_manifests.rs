@@ -1,4 +1,5 @@
-//! The manifests of open files in memory, and the limit on the memory that they take together.
+//! Below unpublished changes: the manifests of open files in memory, and the limit on the memory that they
+//! take together.
 //!
 //! A read needs the pages that list its range; a change needs all pages. Only the manifest of a saved file is
 //! dropped, because it can be read again. A file with changes keeps its manifest, so that it can be saved.

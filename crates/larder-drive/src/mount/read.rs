@@ -1,4 +1,5 @@
-//! Reads an open file: from its changes, from chunks on this device, and from the server.
+//! Unpublished changes, as programs see them. Reads an open file: from its changes, from chunks on this
+//! device, and from the server.
 
 use super::data::OpenFileData;
 use super::data::layer::{BackingStore, Fragment};

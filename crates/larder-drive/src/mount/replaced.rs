@@ -1,4 +1,4 @@
-//! Files whose content another door replaces while they are open here.
+//! Replaced files: those whose content another door replaces while they are open here.
 //!
 //! Their handles keep the old content. `inodes` gives the new one another number, and `separate_file`
 //! publishes what is still written to the old one.

@@ -1,4 +1,5 @@
-//! Publishes content in a separate file, `NAME (kept N)`, next to the file that it was written for.
+//! Replaced files, written after the news: publishes content in a separate file, `NAME (kept N)`, next to the
+//! file that it was written for.
 //!
 //! If another device replaces a file that is open for writing here, its writers continue with the old
 //! content. Their changes are never lost, and never overwrite the new content.

@@ -1,5 +1,6 @@
-//! Holes in open files, and copies between open files. They change which content a range refers to, and
-//! `commit` publishes that like written bytes. Allocating checks the free space, but sets none aside.
+//! Start → unpublished: holes in open files, and copies between open files. They change which content a range
+//! refers to, and `commit` publishes that like written bytes. Allocating checks the free space, but sets none
+//! aside.
 
 use super::data::layer::{BackingStore, Fragment};
 use super::file::{SIZE_MAX_BYTES, WHOLE, WorkingFile, too_big};

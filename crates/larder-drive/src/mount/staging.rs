@@ -1,6 +1,6 @@
-//! The staging area of an open file: it holds bytes that are written at random until they are committed. They
-//! have the same offset as in the file. A few are kept in memory, more in a sparse file without a name. The
-//! kernel's page cache makes that file fast, and its writeback bounds the memory.
+//! Unpublished changes. The staging area of an open file: it holds bytes that are written at random until
+//! they are committed. They have the same offset as in the file. A few are kept in memory, more in a sparse
+//! file without a name. The kernel's page cache makes that file fast, and its writeback bounds the memory.
 
 use super::budget::{Budget, Reservation};
 use crate::drive::unnamed_file::{self, StagingDir, failed};

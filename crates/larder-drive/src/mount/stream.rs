@@ -1,4 +1,4 @@
-//! The growing end of a file: bytes that are appended in order go directly into chunks.
+//! Unpublished changes. The growing end of a file: bytes that are appended in order go directly into chunks.
 //!
 //! Appended bytes fill one block while another, full one is cut, hashed and stored. The bytes after the last
 //! certain cut of a block move to the front of the next, which has room for them.

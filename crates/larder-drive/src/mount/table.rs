@@ -1,5 +1,5 @@
-//! The table of open files and their handles. Sharded, so that operations on different files rarely wait for
-//! one another.
+//! Unpublished and unsaved changes: the table of open files and their handles. Sharded, so that operations on
+//! different files rarely wait for one another.
 
 use super::file::{OpenFileState, WorkingFile};
 use super::{Handle, Inodes, OpenFlags};

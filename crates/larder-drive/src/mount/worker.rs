@@ -1,4 +1,5 @@
-//! The thread that cuts full blocks of streams into chunks, so that writers only copy bytes.
+//! Unpublished changes: the thread that cuts full blocks of streams into chunks, so that writers only copy
+//! bytes.
 
 use crate::{Stoppable, Worker};
 use std::sync::Arc;

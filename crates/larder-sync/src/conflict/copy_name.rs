@@ -1,4 +1,4 @@
-//! Names for conflict copies, and the local names of nodes.
+//! Claimed → rewritten: names for conflict copies, and the local names of nodes.
 
 use crate::mirror::Mirror;
 use larder_core::{Error, Name, Node, NodeId, Result, existing};

@@ -1,5 +1,5 @@
-//! Resolves conflicts: replaces a change that the server refuses because another client was first. Nothing
-//! that was written is lost.
+//! Claimed → rewritten. Resolves conflicts: replaces a change that the server refuses because another client
+//! was first. Nothing that was written is lost.
 //!
 //! - `resolve` replaces a refused entry, and `renamed` its renames; [`ConflictPolicy`] chooses between two
 //!   contents, and `records` keeps conflicts.

@@ -1,5 +1,5 @@
-//! Finds a place at the server for a node that cannot have its own: in its folder, which is restored together
-//! with the folders above it, or beside the node that has its name.
+//! Claimed → rewritten. Finds a place at the server for a node that cannot have its own: in its folder, which
+//! is restored together with the folders above it, or beside the node that has its name.
 
 use super::resolve::Replacement;
 use super::server_state::ServerState;

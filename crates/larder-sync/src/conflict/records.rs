@@ -1,5 +1,6 @@
-//! Records of conflicts, for the user. The commit that replaces a refused entry also writes the record, and
-//! `settle` deletes it. Mounts write such records, too, so `larder_drive::conflict` has their format.
+//! Beside a rewritten entry: records of conflicts, for the user. The commit that replaces a refused entry
+//! also writes the record, and `settle` deletes it. Mounts write such records, too, so
+//! `larder_drive::conflict` has their format.
 
 use crate::mirror::Mirror;
 use larder_core::{NodeId, Result};

@@ -1,5 +1,5 @@
-//! The last resort for changes that the server does not accept in any other place: a recovery folder at the
-//! top, named after the device and the day, in which nodes keep their old paths.
+//! Claimed → rewritten. The last resort for changes that the server does not accept in any other place: a
+//! recovery folder at the top, named after the device and the day, in which nodes keep their old paths.
 
 use super::resolve::{ResolveOptions, with_steps};
 use super::server_state::ServerState;

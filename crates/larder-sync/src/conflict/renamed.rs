@@ -1,5 +1,5 @@
-//! Resolves a refused rename: another client uses the new name, or has changed the file that was to be
-//! replaced.
+//! Claimed → rewritten. Resolves a refused rename: another client uses the new name, or has changed the file
+//! that was to be replaced.
 //!
 //! Many programs create a file under a temporary name and rename it. The outbox sends that as one creation,
 //! but not if the server may have the temporary name already, or if the file replaces another one. So equal

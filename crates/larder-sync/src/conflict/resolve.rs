@@ -1,5 +1,5 @@
-//! Resolves conflicts: finds the replacement of an entry that the server refuses because another client was
-//! first.
+//! Claimed → rewritten. Resolves conflicts: finds the replacement of an entry that the server refuses because
+//! another client was first.
 //!
 //! Nothing that was written is lost. Content that both sides changed is kept beside the server's under
 //! another name, or in the history, as the [`ConflictPolicy`] says. If both sides used the same name, the

@@ -1,4 +1,5 @@
-//! Finds the server's counterpart of a node that was created here: an equal file, or a folder to merge with.
+//! Claimed → rewritten. Finds the server's counterpart of a node that was created here: an equal file, or a
+//! folder to merge with.
 
 use super::server_state::ServerState;
 use crate::mirror::Mirror;

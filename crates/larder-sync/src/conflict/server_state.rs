@@ -1,5 +1,5 @@
-//! The server's state of everything that a refused entry touches. A node that is missing here counts as gone.
-//! So `resolve` adds those that earlier steps of the entry create.
+//! Claimed → rewritten: the server's state of everything that a refused entry touches. A node that is missing
+//! here counts as gone. So `resolve` adds those that earlier steps of the entry create.
 
 use larder_core::{Head, Node, NodeId, NodeWithXattrs};
 use larder_protocol::RemoteChange;

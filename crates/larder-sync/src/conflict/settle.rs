@@ -1,5 +1,5 @@
-//! Resolves a conflict as the user decides. `larder conflicts` calls this. The result is an ordinary local
-//! change, which the outbox sends to the server.
+//! Start → open, after a conflict: resolves a conflict as the user decides. `larder conflicts` calls this.
+//! The result is an ordinary local change, which the outbox sends to the server.
 
 use crate::mirror::Mirror;
 use larder_core::{DrivePath, Error, ErrorKind, NodeContent, NodeId, Result};

@@ -1,4 +1,4 @@
-//! A layer of changes on top of a file: the changed ranges, and where their bytes are.
+//! Unpublished changes. A layer of changes on top of a file: the changed ranges, and where their bytes are.
 
 pub(in crate::mount) use crate::fragment::{BackingStore, Fragment};
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! The bytes of an open file: the committed version, the changes on top of it, and the growing end.
+//! Unpublished changes. The bytes of an open file: the committed version, the changes on top of it, and the
+//! growing end.
 
 pub(super) mod layer;
 
