@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The permissions of a user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Read, write, and manage the project, its members and its invitations.
@@ -11,6 +11,7 @@ pub enum Role {
     /// Read and write.
     Editor,
     /// Read only.
+    #[default]
     Viewer,
 }
 

@@ -48,7 +48,7 @@ pub(crate) fn file_type() -> ObjectBuilder {
 }
 
 /// A file or a folder.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct FileEntry {
     /// The id in the project. It stays the same when the file or folder gets another path.
     pub id: String,

@@ -1,9 +1,14 @@
-//! The client of a server: calls the device protocol over HTTP, with notifications over a WebSocket.
+//! The client of a server: calls the device protocol and the REST API over HTTP, with notifications over a
+//! WebSocket. Calls block, and each has a timeout; inside, they are asynchronous, so that they can be
+//! cancelled.
 //!
-//! [`HttpOrigin`] implements [`larder_protocol::Origin`]. Calls block, and each has a timeout; inside, they
-//! are asynchronous, so that they can be cancelled. This crate decides neither what to fetch nor when to try
-//! again.
+//! - [`HttpOrigin`] implements [`larder_protocol::Origin`]. It decides neither what to fetch nor when to try
+//!   again. `calls` counts what it does.
+//! - `rest` has the calls of the REST API. [`transfer`] sends and receives files with them, [`scheduled`]
+//!   runs the schedules of this device, and `account` follows the projects of its user.
 
+mod account;
+mod calls;
 mod chunk_connection;
 mod connection;
 mod connector;
@@ -17,12 +22,18 @@ mod peer;
 mod rate_limits;
 mod response;
 mod response_timeout;
-mod session;
+mod rest;
+mod saved;
+pub mod scheduled;
 mod tls;
+pub mod transfer;
 mod upload;
 
+pub use account::{KnownProjects, NewCredentials, OwnProject, ProjectFollower, register_in_browser};
+pub use calls::{CallCounts, CountedOrigin};
 pub use connection::ApiClient;
 pub use origin::HttpOrigin;
 pub use peer::{Credentials, Session, TokenSource};
 pub use rate_limits::{Flow, RateLimiter, StreamLimiter, Unlimited};
+pub use saved::save_json;
 pub use tls::{DistrustedCertificate, TrustAnchor, TrustSource, config as tls_config};

@@ -10,6 +10,7 @@ use http::Method;
 use larder_core::{
     ChunkId, Cursor, DrivePath, Error, KeepHeld, Name, NodeId, NodeWithXattrs, OutboxEntry, Result, percent,
 };
+use larder_messages::{DeviceOrders, DeviceReport};
 use larder_policy::NetworkMode;
 use larder_protocol::{
     Cancel, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteChange, RemoteProject,
@@ -26,7 +27,7 @@ use tokio::sync::watch;
 
 /// The first project of each server. The rules of devices in it have a path without a project, which also
 /// servers of earlier releases know.
-const HOME: &str = "home";
+pub(crate) const HOME: &str = "home";
 
 /// A project at a server, accessed as one device.
 pub struct HttpOrigin {
@@ -69,12 +70,12 @@ impl HttpOrigin {
         self.report_requests.subscribe()
     }
 
-    /// Sends a report in JSON, and returns the response.
+    /// Sends a report, and returns the orders of the user.
     ///
     /// # Errors
     /// Errors as for every call of [`Origin`]; `NotFound` if the stream of the request has ended.
-    pub fn report<T: DeserializeOwned>(&self, report: Vec<u8>) -> Result<T> {
-        self.connection.json(Method::PUT, "/api/devices/current/report", report)
+    pub fn report(&self, report: &DeviceReport) -> Result<DeviceOrders> {
+        self.connection.call(Method::PUT, "/api/devices/current/report", report)
     }
 
     /// Sets how the network may be used from now on, and ends calls in progress if it may not be used at all.

@@ -4,7 +4,6 @@ use http::StatusCode;
 use larder_api::Failure;
 use larder_core::{Error, ErrorKind, Result};
 use larder_team::{Versioned, retry};
-use serde::{Deserialize, Deserializer};
 
 /// Reads a record and changes it. `if_version` is the version that the client has read; without one, the
 /// update is unconditional.
@@ -33,11 +32,4 @@ pub(crate) fn refused(error: Error) -> Failure {
     let is_denied = error.kind() == ErrorKind::Denied;
     let failure = Failure::from(error);
     if is_denied { failure.status(StatusCode::CONFLICT) } else { failure }
-}
-
-/// Reads a nullable field of an update: `Some(None)` for `null`. With `default`, an absent field is `None`.
-pub(crate) fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    field: D,
-) -> Result<Option<Option<T>>, D::Error> {
-    Option::deserialize(field).map(Some)
 }

@@ -7,14 +7,14 @@
 //!   neither HTTP nor sockets: `call` is what they get, `reply` what they return. Those that read a long
 //!   body while it arrives get what is in `streamed`. `append_locks` says which request appends to an upload.
 //! - `create`, `change` and `page` do what many handlers need: create something once, change what the client
-//!   has read, and return a list in pages. `words` lists the words in JSON values.
+//!   has read, and return a list in pages.
 //! - `events` reads and describes what happens in projects. `values` has forms that many answers share.
 //! - `jobs` lets long changes go on after their request.
 //! - `server` describes the server to strangers, and its health to admins.
-//! - `messages` lists the types that devices and commands use, too.
 //! - `openapi` and `docs_page` describe the endpoints, with the forms of `parameters`. `known_query` refuses
 //!   others.
 //!
+//! The types that devices and commands use, too, are in `larder-messages`.
 //! Devices have a protocol of their own, which `larder-device-api` serves.
 //!
 //! See `docs/design/api.md`.
@@ -33,7 +33,6 @@ mod files;
 mod jobs;
 mod known_query;
 mod lookup;
-pub mod messages;
 mod openapi;
 mod page;
 mod parameters;
@@ -47,7 +46,6 @@ mod table;
 mod transfers;
 mod uploads;
 mod values;
-mod words;
 
 pub use call::REPLACES;
 pub use files::archives::ChosenFiles;
@@ -56,7 +54,6 @@ pub use files::past::requested_state;
 pub use lookup::{carries_files, has, takes_password};
 pub use people::identities::PROVIDER_LOG_IN;
 pub use people::sessions::LogIn;
-pub use transfers::FileProgress;
 pub use uploads::{ArrivingPiece, FormEvent, Multipart, receive_piece};
 pub use values::health::{ActivitySample, HealthReport, HealthSource, HealthWarning, ScrubSummary};
 pub use values::user_limits::{UserLimiter, UserLimits};
@@ -82,7 +79,6 @@ use serde_json::Value;
 use std::sync::{Arc, LazyLock};
 use streamed::StreamedCall;
 use table::ENDPOINTS;
-use values::time;
 
 /// The header that overrides the method, for clients behind a proxy that passes only GET and POST. Source:
 /// tus 1.0, X-HTTP-Method-Override.

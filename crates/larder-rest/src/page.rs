@@ -7,9 +7,10 @@ use crate::reply::{Outcome, Reply};
 use http::Uri;
 use larder_api::{BODY_BYTES, Failure, Query};
 use larder_core::{Error, Result, Timestamp, hex, stop};
+use larder_messages::ListPage;
 use larder_store::catalog::RecordCursor;
 use larder_team::{RecordPage, Team};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 /// Entries in a page if the request has no limit.
@@ -28,15 +29,6 @@ pub(crate) const PARAMETERS: [Parameter; 2] = [
     ("cursor", ParameterFormat::Text, "The `next_cursor` of the previous page"),
     ("limit", ParameterFormat::Count(LIMIT_MAX), "The most entries in the page, up to 1,000; 100 without it"),
 ];
-
-/// A page of a list.
-#[derive(Serialize, Deserialize)]
-pub struct ListPage<T> {
-    /// The entries.
-    pub items: Vec<T>,
-    /// The cursor of the next page; null at the end.
-    pub next_cursor: Option<String>,
-}
 
 /// Returns the error for a cursor that is not from an answer about the same list.
 pub(crate) fn wrong_cursor() -> Error {

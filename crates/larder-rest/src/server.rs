@@ -4,11 +4,12 @@ use crate::call::ApiCall;
 use crate::people::identities::PROVIDER_LOG_IN;
 use crate::reply::{Outcome, Reply};
 use crate::values::health::{ActivitySample, HealthWarning, ScrubSummary};
-use crate::{time, words};
 use larder_core::Error;
+use larder_messages::{time, words};
 use larder_team::{Team, VisibleProject};
 use serde::Serialize;
 use utoipa::ToSchema;
+use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder};
 
 /// What strangers may know of this server.
 #[derive(Serialize, ToSchema)]
@@ -46,7 +47,7 @@ pub(crate) struct ServerStatus {
     used: u64,
     /// The approximate bytes that still fit on the disk.
     available: u64,
-    #[schema(schema_with = words::warnings)]
+    #[schema(schema_with = warnings)]
     warnings: Vec<HealthWarning>,
     /// The last check of all stored bytes; null if there was none.
     last_scrub: Option<LastScrub>,
@@ -138,5 +139,43 @@ fn shown_sample(sample: ActivitySample) -> Activity {
         requests: sample.requests,
         errors: sample.errors,
         used: sample.used_bytes,
+    }
+}
+
+/// A list of warnings about the health of a server.
+fn warnings() -> ArrayBuilder {
+    let about = "What an admin has to deal with, the most urgent first. It is empty if all is well.";
+    ArrayBuilder::new().items(warning()).description(Some(about))
+}
+
+fn warning() -> ObjectBuilder {
+    words::one_of(&[
+        "missing_segments",
+        "damaged_files",
+        "incomplete_scrub",
+        "not_stored",
+        "low_space",
+        "certificate_ends",
+        "few_open_files",
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_are_the_words_that_values_become() {
+        use HealthWarning::*;
+        let all = [
+            MissingSegments,
+            DamagedFiles,
+            IncompleteScrub,
+            NotStored,
+            LowSpace,
+            CertificateEnds,
+            FewOpenFiles,
+        ];
+        assert_eq!(serde_json::json!(warning().build())["enum"], serde_json::json!(all));
     }
 }

@@ -41,29 +41,33 @@ mod upgrade;
 mod uploads;
 
 pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, permit};
-pub use accounts::{ADMIN, Accounts, NewPassword, NewUser, UserChange, WRONG_CODE, WRONG_PASSWORD};
+pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD};
 pub use audit::{AuditFilter, AuditLog};
 pub use callers::{AccountStamp, Caller, Callers, OPERATOR, PRESENCE, Proof, SERVER, STRANGER};
 pub use cursor::Sealer;
 pub use drives::Drives;
 pub use holders::{ChunksOfFile, HolderConnection, Holders, ListedHolder};
 pub use idempotency::{FirstAnswer, MultiStepRequest, RepeatableRequest, Repeats, RequestName, StepIds};
-pub use invites::{Invites, Joined, NewInvite, SignUp};
+pub use invites::{Invites, Joined, SignUp};
+pub use larder_messages::{
+    AccountState, NewInvite, NewMember, NewProject, NewShare, NewUser, ProjectChange, Resolution, RunOutcome,
+    Scopes, ServerRole, ServerTask, ShareKind, ShareUpdate, TokenKind, UserChange,
+};
 pub use logins::{
     ConfirmedIdentity, ListedSession, LogInLink, LogIns, NewPasskey, PREFERENCES_MAX_BYTES, TotpSecret,
 };
-pub use members::{ChangedMember, Members, NewMember};
+pub use members::{ChangedMember, Members};
 pub use passwords::{PASSWORD_MAX_BYTES, generated_password};
-pub use projects::{ListedProject, NewProject, ProjectChange, Projects};
+pub use projects::{ListedProject, Projects};
 pub use records::{
-    Account, AccountState, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerHistory, GuardRecord,
-    Invite, LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, Member, Passkey, Precondition,
-    Prepared, Project, RecordChanges, RecordPage, Records, RequestClient, Resolution, RunOutcome, Schedule,
-    ScheduledRun, ScheduledTask, Scopes, SecondFactor, ServerRole, ServerTask, ShareKind, ShareLink, Stored,
-    Token, TokenKind, Transfer, UnknownFields, Upload, UploadState, UploadedFile, Versioned, is_token,
+    Account, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerHistory, GuardRecord, Invite, LastRun,
+    LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, Member, Passkey, Precondition, Prepared,
+    Project, RecordChanges, RecordPage, Records, RequestClient, Schedule, ScheduledRun, ScheduledTask,
+    SecondFactor, ShareLink, Stored, Token, Transfer, UnknownFields, Upload, UploadState, UploadedFile,
+    Versioned, is_token,
 };
 pub use schedules::{ClaimedRun, NewSchedule, RunClaim, RunReport, Schedules};
-pub use shares::{ListedShare, NewShare, OpenShare, ShareChange, ShareLinks};
+pub use shares::{OpenShare, ShareLinks};
 pub use tokens::{NewToken, Tokens};
 pub use transfers::{NewTransfer, TransferFilter, TransferNews, TransferReport, TransferStatus, Transfers};
 pub use uploads::{
@@ -184,7 +188,7 @@ impl Team {
         let audit = AuditLog::new(&parts);
         let repeats = Repeats::new(&parts);
         let tokens = Tokens::new(&parts);
-        let shares = ShareLinks::new(&parts);
+        let shares = ShareLinks::new(&parts, &settings.public_url);
         let uploads = Uploads::new(&parts, settings.uploads);
         let transfers = Transfers::new(&parts);
         let schedules = Schedules::new(&parts, &tokens);

@@ -16,21 +16,13 @@ use crate::uploads::Uploads;
 use crate::{ServiceParts, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Role};
 use larder_drive::Clock;
+use larder_messages::NewMember;
 use larder_store::CatalogChange;
 use larder_store::catalog::{RecordCursor, RecordTable};
 use std::sync::Arc;
 
 /// The most members of a project.
 const MEMBERS_MAX: u64 = 10_000;
-
-/// A member to add or to change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewMember {
-    /// The user's name.
-    pub user: String,
-    /// The role in the project.
-    pub role: Role,
-}
 
 /// A member who joined, left or got another role.
 #[derive(Clone, Debug, PartialEq, Eq)]

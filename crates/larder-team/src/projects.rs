@@ -13,6 +13,7 @@ use crate::records::{
 use crate::{DAY_NS, ServiceParts, retry};
 use larder_core::{Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::Drive;
+use larder_messages::{NewProject, ProjectChange};
 use larder_protocol::QuotaSpace;
 use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
@@ -29,29 +30,6 @@ const HISTORY_GRACE_NS: i64 = 7 * DAY_NS;
 pub(crate) const PROJECTS: &str = "projects";
 /// The guard whose count is the last number of a project. Numbers are never reused.
 const LAST_NUMBER: &str = "last-project";
-
-/// A project to add.
-#[derive(Clone, Debug)]
-pub struct NewProject {
-    /// Its name: at most 100 bytes of text.
-    pub name: Name,
-    /// Its quota in bytes. Only admins set it.
-    pub quota_bytes: Option<u64>,
-    /// How many days its history is kept; `None` for as long as that of `home`.
-    pub history_days: Option<u32>,
-}
-
-/// Changes of a project. `None` leaves a field as it is.
-#[derive(Clone, Debug, Default)]
-pub struct ProjectChange {
-    /// A new name. The other members still see the old one.
-    pub name: Option<Name>,
-    /// Its quota in bytes, or `Some(None)` for no limit. Only admins set it.
-    pub quota_bytes: Option<Option<u64>>,
-    /// How many days its history is kept, or `Some(None)` for as long as that of `home`. A lower number
-    /// applies after 7 days.
-    pub history_days: Option<Option<u32>>,
-}
 
 /// A project in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,7 +75,7 @@ impl Projects {
     /// an admin adds the project; `Exists` if the user sees another project under this name; `Invalid` for a
     /// bad name; `NotFound` if the user does not exist; errors of the catalog.
     pub fn add(&self, by: &Caller, new: NewProject) -> Result<Prepared<Project>> {
-        let NewProject { name, quota_bytes, history_days } = new;
+        let NewProject { name, quota: quota_bytes, history_days } = new;
         by.must_manage_own()?;
         if quota_bytes.is_some() {
             by.must_be_admin()?;
@@ -146,7 +124,7 @@ impl Projects {
         seen: &Versioned<Project>,
         change: ProjectChange,
     ) -> Result<Versioned<Project>> {
-        let ProjectChange { name, quota_bytes, history_days } = change;
+        let ProjectChange { name, quota: quota_bytes, history_days, .. } = change;
         let number = seen.record.number;
         let action = if quota_bytes.is_some() { ProjectAction::Administer } else { ProjectAction::Manage };
         permit(by, number, self.access.role_in(number, &by.user)?, action)?;
@@ -361,7 +339,8 @@ impl Projects {
 }
 
 /// Returns the name of a project as text.
-fn checked_name(name: &Name) -> Result<String> {
+fn checked_name(name: &str) -> Result<String> {
+    let name = Name::new(name).map_err(|error| Error::invalid(format!("name: {error}")))?;
     let text = std::str::from_utf8(name.as_bytes()).ok().filter(|text| {
         text.len() <= NAME_MAX_BYTES && text.trim() == *text && !text.contains(char::is_control)
     });

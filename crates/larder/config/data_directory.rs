@@ -7,7 +7,6 @@ use super::paths::{DRIVE, SERVICE_DATA};
 use crate::actor::name_of;
 use larder_core::{Error, Result};
 use larder_store::log::Disk;
-use serde::Serialize;
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -67,16 +66,6 @@ pub fn keep_owner(data: &Path) -> Result<()> {
     let start =
         if data == Path::new(SERVICE_DATA) { "start it with `systemctl start larder`" } else { "start it" };
     Err(Error::denied(what).advise(format!("{start}, or run the command with `sudo -u {name}`")))
-}
-
-/// Saves `value` as JSON in the file `name`, which only this user can read. After a power cut, the file has
-/// the old or the new content.
-///
-/// # Errors
-/// Errors of the disk. After an error the old file remains.
-pub fn save_json(folder: &Disk, name: &str, value: &impl Serialize) -> Result<()> {
-    let bytes = serde_json::to_vec_pretty(value).expect("strings become JSON");
-    folder.replace(name, &bytes).map_err(|error| error.about(folder.root().display()))
 }
 
 /// Returns true if `data` holds files, but no drive.

@@ -5,10 +5,10 @@
 //! | `publication.json` | the path of the local folder |
 
 use super::{json_path, server};
-use crate::config::data_directory::save_json;
 use crate::config::paths;
 use crate::remote::credentials::file_name;
 use larder_core::{ChunkId, Result, hex};
+use larder_remote::save_json;
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use std::os::unix::ffi::OsStrExt;

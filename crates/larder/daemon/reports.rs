@@ -8,7 +8,7 @@ use crate::remote::session::RemoteSession;
 use larder_core::{DrivePath, Error, NodeId, Result};
 use larder_drive::fetch::{FetchOrder, FetchProgress, FetchScope, Switches};
 use larder_drive::{Drive, Fetch};
-use larder_rest::messages::{
+use larder_messages::{
     DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, REPORTED_MAX, REPORTED_TEXT_MAX_BYTES,
     ReportedConflict, ReportedFetch,
 };
@@ -47,8 +47,7 @@ fn answer(opened: &OpenDrive, number: u64) -> Result<()> {
     let Some((sync, fetch)) = opened.sync().zip(opened.drive.fetching()) else { return Ok(()) };
     let device = MirroredProject { opened, sync, fetch };
     for _ in 0..ROUNDS_MAX {
-        let report = serde_json::to_vec(&device.report(number)?).expect("plain values serialize to JSON");
-        let DeviceOrders { orders } = sync.http().report(report)?;
+        let DeviceOrders { orders } = sync.http().report(&device.report(number)?)?;
         if orders.is_empty() {
             break;
         }

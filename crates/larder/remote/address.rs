@@ -2,11 +2,12 @@
 //! mirror if it has `origin.json`, which must exist before the drive in it is created.
 
 use super::credentials::{RegisteredServer, file_name, server_of};
-use crate::config::data_directory::{ORIGIN as FILE, holds_drive, make_private, save_json};
+use crate::config::data_directory::{ORIGIN as FILE, holds_drive, make_private};
 use crate::config::paths;
 use larder_core::{Error, ErrorKind, Name, Result};
 use larder_protocol::{Origin, bytes_of};
 use larder_remote::Unlimited;
+use larder_remote::save_json;
 use larder_store::log::Disk;
 use larder_team::HOME;
 use serde::{Deserialize, Serialize};

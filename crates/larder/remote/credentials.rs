@@ -6,12 +6,13 @@
 //! | `~/.config/larder/servers/SCHEME-HOST_3APORT.json` | [`RegisteredServer`], readable by its owner only |
 
 use super::certificates::trusted;
-use crate::config::data_directory::save_json;
-use crate::config::paths::log_ins;
+use crate::config::paths::{config_directory, home, log_ins};
 use larder_core::{Error, Result};
 use larder_http::proxy::public_url::{PublicUrl, is_this_machine};
+use larder_messages::ChangedPassword;
+use larder_remote::save_json;
+use larder_remote::scheduled::DeviceFolders;
 use larder_remote::{ApiClient, Credentials, HttpOrigin, RateLimiter};
-use larder_rest::messages::ChangedPassword;
 use larder_store::log::Disk;
 use larder_team::NewPassword;
 use serde::{Deserialize, Serialize};
@@ -99,8 +100,7 @@ impl RegisteredServer {
     pub fn change_password(&self, current: &str, code: Option<&str>, new: &NewPassword) -> Result<u64> {
         let connection = self.connection_with(&Credentials::Password(&self.user, current))?;
         let connection = with_code(connection, code);
-        let body = serde_json::to_vec(new).expect("plain values serialize to JSON");
-        let changed: ChangedPassword = connection.json(http::Method::PUT, "password", body)?;
+        let changed: ChangedPassword = connection.call(http::Method::PUT, "password", new)?;
         Ok(changed.devices as u64)
     }
 
@@ -110,6 +110,12 @@ impl RegisteredServer {
     /// `Denied` if it does not; errors from reaching the server.
     pub fn check(&self) -> Result<()> {
         self.connection()?.json::<Value>(http::Method::GET, "/api/projects", Vec::new()).map(|_| ())
+    }
+
+    /// Returns the folders of this machine for the schedules of the server.
+    pub fn folders(&self) -> Result<DeviceFolders> {
+        let config = config_directory().ok_or_else(|| Error::invalid("this user has no home directory"))?;
+        Ok(DeviceFolders { server: self.url.clone(), config, home: home() })
     }
 
     /// Deletes the saved login.

@@ -1,16 +1,15 @@
 //! Registers this machine as a device of a server. Nothing secret is sent before the server has shown a
 //! certificate that the user trusts.
 
-use super::browser_log_in::{NewCredentials, register};
 use super::certificates::trusted;
 use super::credentials::{RegisteredServer, with_code};
 use super::found_server::{FoundServer, Trust};
 use http::{HeaderName, header};
 use larder_core::{Error, Result};
 use larder_http::tls::FINGERPRINT;
-use larder_remote::{ApiClient, Credentials};
+use larder_messages::{NewDevice, RegisteredDevice};
+use larder_remote::{ApiClient, Credentials, NewCredentials, register_in_browser};
 use larder_rest::REPLACES;
-use larder_rest::messages::{NewDevice, RegisteredDevice};
 use std::path::PathBuf;
 
 /// The settings of a login.
@@ -55,13 +54,6 @@ pub trait Questions {
     fn show_page(&self, url: &str);
 }
 
-/// This machine, as a device that the server has just registered.
-struct OwnDevice {
-    name: String,
-    user: String,
-    token: String,
-}
-
 impl LogIn {
     /// Registers the device and saves its token.
     ///
@@ -88,8 +80,8 @@ impl LogIn {
         let made = if self.in_browser {
             let connection = ApiClient::new(&url, &Credentials::Browser, certificates)?;
             let show = |page: &str| questions.show_page(page);
-            let NewCredentials { user, token } = register(&connection, &name, token, show)?;
-            OwnDevice { name, user, token }
+            let NewCredentials { user, token } = register_in_browser(&connection, &name, token, show)?;
+            RegisteredDevice { id: String::new(), name, user, token }
         } else {
             let known = self.user.or_else(|| present.as_ref().map(|server| server.user.clone()));
             let user = known.map_or_else(|| questions.user(&url), Ok)?;
@@ -112,13 +104,12 @@ impl LogIn {
 
 /// Creates a device for the user whose password `connection` sends, or gives it a new token in place of the
 /// `present` one.
-fn make_device(connection: &ApiClient, name: &str, present: Option<&str>) -> Result<OwnDevice> {
+fn make_device(connection: &ApiClient, name: &str, present: Option<&str>) -> Result<RegisteredDevice> {
     let new = NewDevice { name: name.to_owned() };
     let body = serde_json::to_vec(&new).expect("a string serializes to JSON");
     let mut fields = vec![(header::CONTENT_TYPE, "application/json")];
     fields.extend(present.map(|token| (HeaderName::from_static(REPLACES), token)));
-    let RegisteredDevice { name, user, token, .. } = connection.post("devices", &fields, body)?;
-    Ok(OwnDevice { name, user, token })
+    connection.post("devices", &fields, body)
 }
 
 fn machine_name() -> String {

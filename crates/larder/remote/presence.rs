@@ -6,9 +6,9 @@
 //! | `~/.config/larder/servers/SCHEME-HOST_3APORT.session` | [`SavedSession`], readable by its owner only |
 
 use super::credentials::RegisteredServer;
-use crate::config::data_directory::save_json;
 use larder_core::Result;
 use larder_drive::Clock;
+use larder_remote::save_json;
 use larder_remote::{Credentials, Session};
 use larder_rest::{LogIn, RestCall};
 use larder_store::log::Disk;

@@ -1,7 +1,6 @@
 //! Keeps the mirror of a server's project in sync: follows the server, and sends local changes.
 
 use super::address::RemoteAddress;
-use super::calls::{CallCounts, CountedOrigin};
 use super::credentials::RegisteredServer;
 use super::direct::{DirectParts, DirectServer};
 use crate::actor;
@@ -15,7 +14,7 @@ use larder_http::bandwidth::meter::BandwidthMeter;
 use larder_http::system::clock::day;
 use larder_policy::{NetworkMode, Rate};
 use larder_protocol::{Origin, RulesRecord};
-use larder_remote::HttpOrigin;
+use larder_remote::{CallCounts, CountedOrigin, HttpOrigin};
 use larder_store::catalog::Outbox;
 use larder_store::{Catalog, ChunkStore};
 use larder_sync::{

@@ -1,7 +1,7 @@
 //! The people whose access is tested with tables: `access` has the one for the device protocol, and
 //! `rest::access` the one for the REST API.
 
-use crate::support::{World, name};
+use crate::support::World;
 use larder_api::AuthError;
 use larder_core::{Role, Timestamp};
 use larder_team::{Caller, NewMember, NewProject, NewToken, NewUser, Scopes, ServerRole, TokenKind};
@@ -55,11 +55,11 @@ impl People {
 fn add_user(world: &World, name: &str) -> Caller {
     let new = NewUser {
         name: name.to_owned(),
-        password: "long enough".to_owned(),
-        server_role: ServerRole::User,
-        home: None,
+        password: Some("long enough".to_owned()),
+        server_role: Some(ServerRole::User),
+        role: None,
         email: None,
-        quota_bytes: None,
+        quota: None,
     };
     let added = world.team.accounts().add(&Caller::operator(""), new);
     added.and_then(|added| added.commit()).expect("the user is added");
@@ -72,7 +72,7 @@ fn add_user(world: &World, name: &str) -> Caller {
 }
 
 fn add_project(world: &World, owner: &Caller, label: &str) -> String {
-    let new = NewProject { name: name(label), quota_bytes: None, history_days: None };
+    let new = NewProject { name: label.to_owned(), quota: None, history_days: None };
     let added = world.team.projects().add(owner, new).and_then(|added| added.commit());
     added.expect("the project is added").id
 }

@@ -6,7 +6,8 @@
 
 use super::fields::Fields;
 use larder_core::{DrivePath, Error, Name, Result, Timestamp};
-use larder_team::{Caller, ListedShare, NewShare, ShareChange, ShareKind, Team, retry};
+use larder_messages::{Share, time};
+use larder_team::{Caller, NewShare, ShareKind, ShareUpdate, Team, retry};
 use serde_json::{Value, json};
 
 /// The name of the calls.
@@ -33,7 +34,7 @@ pub(crate) struct ShareCall {
 
 /// A link, with the place that clients know: the name of the project, and the path in it.
 struct PlacedLink {
-    share: ListedShare,
+    share: Share,
     place: DrivePath,
 }
 
@@ -49,13 +50,13 @@ impl ShareCall {
             ("POST", true) => self.add(team, by),
             ("GET", false) => Ok(json!([self.shown(&self.link(team, by)?)])),
             ("PUT", false) => {
-                let ListedShare { link, project, .. } = self.link(team, by)?.share;
-                team.shares().change(by, &project, &link.id, &self.change()?)?;
+                let Share { id, project, .. } = self.link(team, by)?.share;
+                team.shares().change(by, &project, &id, &self.change()?)?;
                 Ok(self.shown(&self.link(team, by)?))
             }
             ("DELETE", false) => {
-                let ListedShare { link, project, .. } = self.link(team, by)?.share;
-                team.shares().remove(by, &project, &link.id).map(|()| json!([]))
+                let Share { id, project, .. } = self.link(team, by)?.share;
+                team.shares().remove(by, &project, &id).map(|()| json!([]))
             }
             _ => Err(Error::not_found("there is no such call")),
         }
@@ -83,10 +84,10 @@ impl ShareCall {
         }
         let place = DrivePath::parse(self.fields.text("path").unwrap_or_default())?;
         let (project, names) = place.names().split_first().ok_or_else(|| Error::invalid("path: missing"))?;
-        let ShareChange { kind, expires, password, .. } = self.change()?;
+        let ShareUpdate { kind, expires, password, .. } = self.change()?;
         let new = NewShare {
-            path: names.to_vec().into(),
-            kind: kind.unwrap_or(ShareKind::Read),
+            path: DrivePath::from(names.to_vec()).to_text(),
+            kind,
             expires: expires.flatten(),
             password: password.flatten(),
             downloads: None,
@@ -97,7 +98,7 @@ impl ShareCall {
     }
 
     /// Returns the settings that the request names. An empty one is removed.
-    fn change(&self) -> Result<ShareChange> {
+    fn change(&self) -> Result<ShareUpdate> {
         // The user would rely on it.
         if self.fields.is_set("hideDownload") {
             return Err(Error::invalid("what a link shows can always be downloaded"));
@@ -112,7 +113,7 @@ impl ShareCall {
             None => self.fields.text("publicUpload").map(|_| ShareKind::Read),
         };
         let expires = filled("expireDate").map(|day| day.as_deref().map(end_of).transpose()).transpose()?;
-        Ok(ShareChange { kind, expires, password: filled("password"), ..ShareChange::default() })
+        Ok(ShareUpdate { kind, expires, password: filled("password"), ..ShareUpdate::default() })
     }
 
     /// Returns the link that the address names.
@@ -123,29 +124,29 @@ impl ShareCall {
     }
 
     fn shown(&self, PlacedLink { share, place }: &PlacedLink) -> Value {
-        let ListedShare { link, is_folder, secret, .. } = share;
-        let permissions = u8::from(link.kind.shows()) * READ + u8::from(link.kind.takes_files()) * CREATE;
+        let Share { kind, by, is_folder, link, .. } = share;
+        let secret = link.as_ref().and_then(|link| link.rsplit('/').next());
+        let permissions = u8::from(kind.shows()) * READ + u8::from(kind.takes_files()) * CREATE;
         // Clients see by both that there is a password.
-        let password = link.hash.as_ref().map(|_| "redacted");
-        let end = link.expires.and_then(|end| jiff::Timestamp::from_second(end.secs()).ok());
+        let password = share.password.then_some("redacted");
         json!({
             "id": number_of(share).to_string(),
             "share_type": LINK,
-            "uid_owner": link.by,
-            "displayname_owner": link.by,
-            "uid_file_owner": link.by,
-            "displayname_file_owner": link.by,
+            "uid_owner": by,
+            "displayname_owner": by,
+            "uid_file_owner": by,
+            "displayname_file_owner": by,
             "can_edit": true,
             "can_delete": true,
             "permissions": permissions,
-            "stime": link.made.secs(),
-            "expiration": end.map(|end| format!("{:.10} 00:00:00", end.to_string())),
+            "stime": time::parse("made", &share.made).unwrap_or_default().secs(),
+            "expiration": share.expires.as_ref().map(|end| format!("{end:.10} 00:00:00")),
             "path": place.to_string(),
             "item_type": if *is_folder { "folder" } else { "file" },
             "password": password,
             "share_with": password,
             "token": secret,
-            "url": secret.as_ref().map(|secret| format!("{}/s/{secret}", self.server)),
+            "url": secret.map(|secret| format!("{}/s/{secret}", self.server)),
             "label": "",
             "note": "",
             "hide_download": 0,
@@ -156,9 +157,10 @@ impl ShareCall {
 /// Returns the links of the caller, without those to what is deleted.
 fn own_links(team: &Team, by: &Caller) -> Result<Vec<PlacedLink>> {
     let projects = team.access().visible_projects(by)?;
-    let placed = |share: ListedShare| {
+    let placed = |share: Share| {
         let project = projects.iter().find(|project| project.id == share.project)?;
-        let names = [&project.name].into_iter().chain(share.path.as_ref()?.names());
+        let path = DrivePath::from_text(share.path.as_ref()?).ok()?;
+        let names = [&project.name].into_iter().chain(path.names());
         let place = names.cloned().collect::<Vec<Name>>().into();
         Some(PlacedLink { share, place })
     };
@@ -177,14 +179,14 @@ fn own_links(team: &Team, by: &Caller) -> Result<Vec<PlacedLink>> {
 
 /// Returns the number by which clients know a link: the first 31 bits of its id. Those for Android take no
 /// more.
-fn number_of(share: &ListedShare) -> u32 {
-    let digits = share.link.id.get(..8).unwrap_or_default();
+fn number_of(share: &Share) -> u32 {
+    let digits = share.id.get(..8).unwrap_or_default();
     u32::from_str_radix(digits, 16).unwrap_or_default() >> 1
 }
 
 /// Returns the last second of a day in UTC. Some clients write a time after the day.
-fn end_of(day: &str) -> Result<Timestamp> {
+fn end_of(day: &str) -> Result<String> {
     let end = format!("{day:.10}T23:59:59Z").parse::<jiff::Timestamp>().ok();
     let end = end.ok_or_else(|| Error::invalid("expireDate: expected a day such as 2027-03-20"))?;
-    Ok(Timestamp::new(end.as_second(), 0))
+    Ok(time::rfc3339(Timestamp::new(end.as_second(), 0)))
 }

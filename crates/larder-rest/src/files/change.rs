@@ -3,7 +3,6 @@
 use super::delta::{FileChange, OnConflict, Operation};
 use super::planned_change::PlannedChange;
 use super::{actor, trash};
-use crate::time;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_api::rules;
@@ -11,6 +10,7 @@ use larder_core::{DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Res
 use larder_drive::{
     Actor, CopyDepth, Destination, Drive, SeenNode, WriteTarget, is_within, retry_on_conflict,
 };
+use larder_messages::time;
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Durability, Expect, Op};
 use larder_team::{Caller, ProjectAction, ProjectHandle, Team, UploadDestination};

@@ -1,6 +1,6 @@
 //! A change of a file or folder, as clients send it.
 
-use crate::words;
+use larder_messages::words;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;

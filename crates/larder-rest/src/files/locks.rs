@@ -9,11 +9,10 @@ use super::{actor, enter, path_in_text, path_in_url};
 use crate::call::ApiCall;
 use crate::reply::{Outcome, Reply};
 use crate::values::entry::FileDescriber;
-use crate::values::time;
 use larder_api::Query;
 use larder_core::{Error, NodeId, existing};
 use larder_drive::{Drive, Lock};
-use larder_messages::{EndedLock, EndedLocks};
+use larder_messages::{EndedLock, EndedLocks, time};
 use larder_team::ProjectAction;
 
 /// The lifetime of a lock, in seconds.

@@ -4,12 +4,11 @@ use super::{enter, path_in_text};
 use crate::call::ApiCall;
 use crate::reply::{Outcome, Reply};
 use crate::values::author::change_author;
-use crate::values::time;
 use http::Uri;
 use larder_api::{Failure, Query};
 use larder_core::{Result, Timestamp};
 use larder_drive::{Moment, RestorePoint};
-use larder_messages::ChangeAuthor;
+use larder_messages::{ChangeAuthor, time};
 use larder_team::ProjectAction;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -76,7 +75,7 @@ pub(super) fn chosen(query: &Query<'_>) -> Result<Option<RestorePoint>, Failure>
 
 /// Returns the time in a parameter.
 pub(super) fn moment(query: &Query<'_>, name: &str) -> Result<Option<Timestamp>, Failure> {
-    query.text(name)?.map(|text| time::parse(name, &text)).transpose()
+    Ok(time::parse_given(name, query.text(name)?.as_deref())?)
 }
 
 /// Returns when something changed below the folder in the query.

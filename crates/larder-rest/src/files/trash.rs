@@ -8,12 +8,11 @@ use super::{actor, enter, path_in_text};
 use crate::call::ApiCall;
 use crate::create::once;
 use crate::reply::{Outcome, Reply};
-use crate::time;
 use crate::values::author::change_author;
 use larder_api::{Failure, Query};
 use larder_core::{DrivePath, Error, Name, NodeId, Result, Timestamp};
 use larder_drive::{DeletedEntry, Drive, Restored};
-use larder_messages::{DeletedFile, FileType, RestoredFile};
+use larder_messages::{DeletedFile, FileType, RestoredFile, time};
 use larder_store::catalog::{Author, Deleted, RecordCursor};
 use larder_team::{ProjectAction, ProjectHandle, RecordPage, Sealer, Team};
 

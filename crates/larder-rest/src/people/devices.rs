@@ -4,32 +4,11 @@ use crate::call::ApiCall;
 use crate::create::create;
 use crate::page::Section;
 use crate::reply::{Outcome, Reply};
-use crate::time;
 use http::StatusCode;
+use larder_messages::{NewDevice, RegisteredDevice, time};
 use larder_team::{NewToken, Token};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use utoipa::ToSchema;
-
-/// A device to register.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewDevice {
-    /// 1 to 64 bytes without slashes.
-    pub name: String,
-}
-
-/// A new device.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct RegisteredDevice {
-    /// 16 hexadecimal digits.
-    id: String,
-    /// The name.
-    pub name: String,
-    /// The user for whom it acts.
-    pub user: String,
-    /// The token with which it logs in. No other answer contains it.
-    pub token: String,
-}
 
 /// A device.
 #[derive(Serialize, ToSchema)]

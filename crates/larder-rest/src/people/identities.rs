@@ -5,7 +5,7 @@ use super::sessions::CurrentPassword;
 use crate::call::ApiCall;
 use crate::page::{Section, key_by_time};
 use crate::reply::{Outcome, Reply};
-use crate::time;
+use larder_messages::time;
 use larder_team::LinkedIdentity;
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -3,7 +3,7 @@
 use super::sessions::logged_in;
 use crate::call::ApiCall;
 use crate::reply::{Outcome, Reply};
-use crate::time;
+use larder_messages::time;
 use larder_team::LogInLink;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

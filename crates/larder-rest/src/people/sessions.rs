@@ -1,10 +1,9 @@
 //! Sessions of browsers: log-in, log-out, and the list of the caller's own ones.
 
-use super::tokens::TokenUse;
 use crate::call::ApiCall;
 use crate::page::{Section, key_by_time};
 use crate::reply::{Outcome, Reply};
-use crate::time;
+use larder_messages::{TokenUse, time};
 use larder_team::{BrowserSession, ListedSession};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -5,90 +5,10 @@ use crate::call::ApiCall;
 use crate::create::create;
 use crate::page::Section;
 use crate::reply::{Outcome, Reply};
-use crate::{time, words};
 use http::StatusCode;
 use larder_core::{Error, Result};
-use larder_team::{LastUse, NewToken, Scopes, Team, Token, TokenKind};
-use serde::{Deserialize, Serialize};
-use std::net::IpAddr;
-use utoipa::ToSchema;
-
-/// A device or an app password.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct TokenEntry {
-    /// 16 hexadecimal digits.
-    pub id: String,
-    /// The name that the user chose.
-    name: String,
-    /// The user for whom it acts.
-    user: String,
-    /// The kind of client that uses it.
-    #[serde(deserialize_with = "words::known")]
-    #[schema(schema_with = words::kind)]
-    pub kind: TokenKind,
-    #[serde(deserialize_with = "words::known")]
-    #[schema(schema_with = words::scopes)]
-    scopes: Scopes,
-    /// The id of the only project that it opens; null for all of the user's.
-    project: Option<String>,
-    /// When it was created.
-    #[schema(format = DateTime)]
-    pub made: String,
-    /// When it ends; null if it lasts until it is removed.
-    #[schema(format = DateTime)]
-    expires: Option<String>,
-    /// The last use; null if there was none.
-    last_used: Option<TokenUse>,
-}
-
-/// The last use of a device, an app password or a session.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct TokenUse {
-    /// When it was, to a minute.
-    #[schema(format = DateTime)]
-    time: String,
-    /// The address of the client.
-    #[schema(value_type = Option<String>)]
-    address: Option<IpAddr>,
-    /// The name of the client, as it introduced itself.
-    client: String,
-}
-
-/// An app password to create.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewAppPassword {
-    /// 1 to 64 bytes without slashes.
-    pub name: String,
-    /// What it allows.
-    #[schema(schema_with = words::scopes)]
-    pub scopes: Scopes,
-    /// The id or the name of the only project that it opens.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub project: Option<String>,
-    /// When it ends.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = DateTime)]
-    pub expires: Option<String>,
-}
-
-/// A new app password.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct CreatedAppPassword {
-    /// The entry, as in lists.
-    #[serde(flatten)]
-    pub entry: TokenEntry,
-    /// The password. No other answer contains it.
-    pub token: String,
-}
-
-/// A new name.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct TokenChange {
-    /// 1 to 64 bytes without slashes.
-    name: String,
-}
+use larder_messages::{CreatedAppPassword, NewAppPassword, TokenChange, TokenEntry, TokenUse, time};
+use larder_team::{LastUse, NewToken, Team, Token, TokenKind};
 
 /// Lists the tokens of one user, or those of all users for a caller who manages them.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
@@ -175,12 +95,5 @@ fn entry(token: &Token, project: Option<String>, last: Option<LastUse>) -> Token
         made: time::rfc3339(*made),
         expires: expires.map(time::rfc3339),
         last_used: last.map(TokenUse::from),
-    }
-}
-
-impl From<LastUse> for TokenUse {
-    fn from(last: LastUse) -> Self {
-        let LastUse { at, address, client, .. } = last;
-        Self { time: time::rfc3339(at), address, client }
     }
 }

@@ -1,14 +1,14 @@
 //! Users: the one who is logged in, changes of the own password, and the administration of all accounts.
 
 use crate::call::ApiCall;
-use crate::change::{change, given, refused};
+use crate::change::{change, refused};
 use crate::create::create;
 use crate::page::Section;
 use crate::reply::{Outcome, Reply};
 use crate::sync::bandwidth;
-use crate::words;
 use http::StatusCode;
 use larder_core::{ProjectNumber, Result, Role};
+use larder_messages::{AddedUser, ChangedPassword, NewUser, User, UserChange, words};
 use larder_team::{Account, AccountState, BrowserSession, NewPassword, Scopes, ServerRole, Team, Versioned};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -49,99 +49,11 @@ pub(crate) struct UserStorage {
     total: u64,
 }
 
-/// A user of the server.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct User {
-    /// The name, which never changes.
-    name: String,
-    #[schema(schema_with = words::server_role)]
-    server_role: ServerRole,
-    #[schema(schema_with = words::role_or_null)]
-    role: Option<Role>,
-    /// The e-mail address.
-    email: Option<String>,
-    /// The most bytes in the projects that the user pays for; null without a limit.
-    quota: Option<u64>,
-    /// The bytes in these projects.
-    used: u64,
-    #[schema(schema_with = words::state)]
-    state: AccountState,
-    /// The number of devices and app passwords.
-    tokens: u64,
-    /// True if the user needs a code of an authenticator app to log in.
-    totp: bool,
-    /// The number of passkeys.
-    passkeys: usize,
-    /// The version, for `if_version`. Lists and answers to a creation lack it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u64>,
-}
-
 /// A user, as other users see one.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Person {
     /// The name.
     name: String,
-}
-
-/// A user to add.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NewUser {
-    /// Letters, digits and `. _ - @`, at most 64 bytes.
-    name: String,
-    /// 8 to 1,024 bytes. Without it, the server generates one and returns it.
-    password: Option<String>,
-    #[schema(schema_with = words::server_role_or_null)]
-    server_role: Option<ServerRole>,
-    #[schema(schema_with = words::role_or_null)]
-    role: Option<Role>,
-    /// The e-mail address.
-    email: Option<String>,
-    /// The most bytes in the projects that the user pays for.
-    quota: Option<u64>,
-}
-
-/// A user who was added.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct AddedUser {
-    /// The user.
-    #[serde(flatten)]
-    user: User,
-    /// The password, if the server generated it. No other answer contains it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    password: Option<String>,
-}
-
-/// Changes of a user. Absent fields stay as they are.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct UserChange {
-    #[schema(schema_with = words::server_role_or_null)]
-    server_role: Option<ServerRole>,
-    /// The e-mail address; null removes it.
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Option<String>)]
-    email: Option<Option<String>>,
-    /// The most bytes in the projects that the user pays for; null removes the limit.
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Option<u64>)]
-    quota: Option<Option<u64>>,
-    /// True if the user cannot log in.
-    disabled: Option<bool>,
-    /// A new password.
-    password: Option<String>,
-    /// True to remove all devices, app passwords and passkeys, and the links to accounts at a provider.
-    #[serde(default)]
-    end_tokens: bool,
-    /// True to let the user log in without an authenticator app that was lost.
-    #[serde(default)]
-    end_totp: bool,
-    /// True to remove the passkeys of the user, whose password then needs none.
-    #[serde(default)]
-    end_passkeys: bool,
-    /// Refuse the change if the user has another version.
-    if_version: Option<u64>,
 }
 
 /// A user who is being removed.
@@ -168,13 +80,6 @@ pub(crate) struct OwnPassword {
     /// The code or the signature of a passkey beside it, if the user needs one.
     #[serde(rename = "current_code")]
     _code: Option<String>,
-}
-
-/// The result of a change of the password.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ChangedPassword {
-    /// How many devices and app passwords can still log in.
-    pub devices: usize,
 }
 
 /// Returns the user who is logged in.
@@ -239,22 +144,15 @@ pub(crate) fn one(call: &ApiCall) -> Outcome {
 
 /// Adds a user.
 pub(crate) fn add(call: &ApiCall) -> Outcome {
-    let NewUser { name, password, server_role, role, email, quota } = call.json()?;
-    let generated = password.is_none().then(|| call.team.accounts().new_password());
-    let new = larder_team::NewUser {
-        name,
-        password: password.or_else(|| generated.clone()).unwrap_or_default(),
-        server_role: server_role.unwrap_or(ServerRole::User),
-        home: role,
-        email,
-        quota_bytes: quota,
-    };
+    let mut new: NewUser = call.json()?;
+    let generated = new.password.is_none().then(|| call.team.accounts().new_password());
+    new.password = new.password.or_else(|| generated.clone());
     let by = call.by()?;
     create(
         call,
         || call.team.accounts().add(by, new.clone()),
         |account| {
-            let user = of_account(account.clone(), role);
+            let user = of_account(account.clone(), new.role);
             Reply::json(StatusCode::CREATED, &AddedUser { user, password: generated.clone() })
         },
     )
@@ -262,33 +160,13 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
 
 /// Changes a user.
 pub(crate) fn update(call: &ApiCall) -> Outcome {
-    let UserChange {
-        server_role,
-        email,
-        quota,
-        disabled,
-        password,
-        end_tokens,
-        end_totp,
-        end_passkeys,
-        if_version,
-    } = call.json()?;
-    let new = larder_team::UserChange {
-        server_role,
-        email,
-        quota_bytes: quota,
-        is_disabled: disabled,
-        password,
-        ends_tokens: end_tokens,
-        ends_second_factor: end_totp,
-        ends_passkeys: end_passkeys,
-    };
+    let new: UserChange = call.json()?;
     let team = &call.team;
     let by = call.by()?;
     let name = call.param("name");
     team.accounts().check_change(by, name, &new)?;
     let read = || team.records().user(name);
-    let changed = change(if_version, read, |seen| team.accounts().change(by, seen, new.clone()))?;
+    let changed = change(new.if_version, read, |seen| team.accounts().change(by, seen, new.clone()))?;
     Ok(Reply::ok(&with_version(team, changed)?))
 }
 

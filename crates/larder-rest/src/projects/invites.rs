@@ -5,95 +5,10 @@ use crate::change::refused;
 use crate::create::create;
 use crate::page::Section;
 use crate::reply::{Outcome, Reply};
-use crate::{time, words};
 use http::StatusCode;
 use larder_api::Failure;
-use larder_core::Role;
+use larder_messages::{CreatedInvite, Invitation, Invite, Membership, NewAccount, time};
 use larder_team::{Joined, SignUp};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-/// An invitation to a project.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct Invite {
-    /// 16 hexadecimal digits.
-    id: String,
-    #[schema(schema_with = words::role)]
-    role: Role,
-    /// The user who made it, or `(operator)` for a command on the server's machine.
-    by: String,
-    /// When it was made.
-    #[schema(format = DateTime)]
-    made: String,
-    /// When it ends.
-    #[schema(format = DateTime)]
-    expires: String,
-    /// How many users can still join with it.
-    uses: u32,
-}
-
-/// An invitation to make.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NewInvite {
-    #[schema(schema_with = words::role_or_null)]
-    role: Option<Role>,
-    /// When it ends, within a year. Without it, it lasts 7 days.
-    #[schema(format = DateTime)]
-    expires: Option<String>,
-    /// How many users can join with it, up to 1,000. Without it, one.
-    uses: Option<u32>,
-}
-
-/// A new invitation.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct CreatedInvite {
-    /// The entry, as in lists.
-    #[serde(flatten)]
-    invite: Invite,
-    /// The secret. No other answer contains it.
-    token: String,
-    /// The page on which people accept the invitation: a URL, or a path if the server does not know its
-    /// public URL. It contains the secret.
-    link: String,
-}
-
-/// An invitation, as the invited people see it.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct Invitation {
-    /// The name of the project.
-    project: String,
-    #[schema(schema_with = words::role)]
-    role: Role,
-    /// The user who invites, or `(operator)`.
-    by: String,
-    /// When the invitation ends.
-    #[schema(format = DateTime)]
-    expires: String,
-}
-
-/// The account of a new user. A user who is logged in sends none of this.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NewAccount {
-    /// Letters, digits and `. _ - @`, at most 64 bytes.
-    name: Option<String>,
-    /// 8 to 1,024 bytes.
-    password: Option<String>,
-}
-
-/// The membership of a user who has accepted an invitation.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct Membership {
-    /// The name of the user.
-    user: String,
-    /// The id of the project.
-    project: String,
-    /// The name under which the user sees the project.
-    name: String,
-    #[schema(schema_with = words::role)]
-    role: Role,
-}
 
 /// Lists the invitations that can still be accepted.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
@@ -105,12 +20,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
 
 /// Makes an invitation.
 pub(crate) fn add(call: &ApiCall) -> Outcome {
-    let NewInvite { role, expires, uses } = call.json()?;
-    let new = larder_team::NewInvite {
-        role: role.unwrap_or(Role::Editor),
-        expires: expires.map(|end| time::parse("expires", &end)).transpose()?,
-        uses: uses.unwrap_or(1),
-    };
+    let new = call.json()?;
     let by = call.by()?;
     let project = call.param("project");
     create(

@@ -6,49 +6,8 @@ use crate::change::refused;
 use crate::create::create;
 use crate::page::Section;
 use crate::reply::{Outcome, Reply};
-use crate::{time, words};
 use http::StatusCode;
-use larder_core::Role;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-/// A member of a project.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct Member {
-    /// The name of the user.
-    user: String,
-    #[schema(schema_with = words::role)]
-    role: Role,
-    /// When the user joined.
-    #[schema(format = DateTime)]
-    joined: String,
-}
-
-/// A member to add, or to give another role.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NewMember {
-    /// The name of the user.
-    user: String,
-    #[schema(schema_with = words::role)]
-    role: Role,
-}
-
-/// A new role.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct MemberChange {
-    #[schema(schema_with = words::role)]
-    role: Role,
-}
-
-/// The new owner of a project.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NewOwner {
-    /// The name of the user.
-    user: String,
-}
+use larder_messages::{Member, MemberChange, NewMember, NewOwner, time};
 
 /// Lists the members by name.
 pub(crate) fn list(call: &ApiCall) -> Outcome {
@@ -60,8 +19,7 @@ pub(crate) fn list(call: &ApiCall) -> Outcome {
 
 /// Adds a member.
 pub(crate) fn add(call: &ApiCall) -> Outcome {
-    let NewMember { user, role } = call.json()?;
-    let new = larder_team::NewMember { user, role };
+    let new: NewMember = call.json()?;
     let by = call.by()?;
     let project = call.param("project");
     create(
@@ -73,11 +31,10 @@ pub(crate) fn add(call: &ApiCall) -> Outcome {
 
 /// Gives a member another role. The user is in the path or in the body.
 pub(crate) fn update(call: &ApiCall) -> Outcome {
-    let NewMember { user, role } = match call.param("user") {
+    let change = match call.param("user") {
         "" => call.json()?,
         user => NewMember { user: user.to_owned(), role: call.json::<MemberChange>()?.role },
     };
-    let change = larder_team::NewMember { user, role };
     let by = call.by()?;
     let project = call.param("project");
     let member = call.team.members().change(by, project, &change).map_err(refused)?;

@@ -2,11 +2,11 @@
 //! all doors together.
 
 use crate::call::ApiCall;
-use crate::change::given;
 use crate::reply::{Outcome, Reply};
 use crate::values::user_limits::{UserLimiter, UserLimits};
 use larder_api::Failure;
 use larder_core::{Error, Result};
+use larder_messages::words;
 use larder_policy::{RATE_MIN_BYTES_PER_S, Rate, Timetable};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -18,11 +18,11 @@ const HOURS: u8 = 24;
 #[derive(Deserialize, ToSchema)]
 pub(crate) struct NewBandwidthLimits {
     /// The most bytes that the user's devices send in a second, at least 1,024; 0 or null without a limit.
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "words::given")]
     #[schema(value_type = Option<u64>)]
     upload_speed_limit: Option<Option<u64>>,
     /// The same for what they receive.
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "words::given")]
     #[schema(value_type = Option<u64>)]
     download_speed_limit: Option<Option<u64>>,
     /// False if the limits do not apply until it is true again.

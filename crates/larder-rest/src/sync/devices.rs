@@ -4,13 +4,12 @@
 use crate::call::ApiCall;
 use crate::page::Section;
 use crate::reply::{Outcome, Reply};
-use crate::time;
 use http::StatusCode;
 use larder_api::Failure;
 use larder_api::news::OnlineDevices;
 use larder_core::{Error, ErrorKind, Result};
 use larder_messages::{
-    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, ReportedConflict, ReportedFetch,
+    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, ReportedConflict, ReportedFetch, time,
 };
 use larder_team::{Caller, ProjectAction, Token, TokenKind};
 use serde::{Deserialize, Serialize};

@@ -17,6 +17,7 @@ use crate::people::{audit, identities, second_factor, sessions, tokens, users};
 use crate::projects::{self, invites, members, shares};
 use crate::server;
 use crate::transfers;
+use larder_messages as messages;
 use larder_team::ProjectAction;
 use log_ins::OF_LOG_INS;
 use sync::OF_SYNC;
@@ -43,7 +44,7 @@ const CHANGES: Endpoint = Endpoint::new("POST", "/api/projects/{project}/changes
 const SET_PASSWORD: Endpoint = Endpoint::new("PUT", "/api/me/password", Password, users::set_password)
     .about("Changes the password of the caller, who is logged out in all other browsers.")
     .takes::<users::OwnPassword>()
-    .returns::<users::ChangedPassword>(200)
+    .returns::<messages::ChangedPassword>(200)
     .hashes();
 const AUDIT: Endpoint = Endpoint::new("GET", "/api/audit", AdminOr(ProjectAction::Manage), audit::list)
     .about("Lists who changed users, tokens and projects, newest first.")
@@ -52,12 +53,12 @@ const AUDIT: Endpoint = Endpoint::new("GET", "/api/audit", AdminOr(ProjectAction
         ("actor", Text, "Only what this user did."),
         ("since", Time, "Only events since this time."),
     ])
-    .lists::<audit::Event>();
+    .lists::<messages::Event>();
 const REQUEST_FILE: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/transfers", READ, transfers::request)
         .about("Requests a file, whose transfer the caller can follow.")
-        .takes::<transfers::NewDownload>()
-        .returns::<transfers::RequestedDownload>(200)
+        .takes::<messages::NewDownload>()
+        .returns::<messages::RequestedDownload>(200)
         .repeatable();
 
 pub(super) static ENDPOINTS: &[Endpoint] = &{
@@ -120,23 +121,23 @@ const OTHERS: &[Endpoint] = &[
         .takes::<sessions::CurrentPassword>(),
     Endpoint::new("GET", "/api/users", Admin, users::list)
         .about("Lists the users by name.")
-        .lists::<users::User>(),
+        .lists::<messages::User>(),
     Endpoint::new("GET", "/api/people", User, users::people)
         .about("Finds users by the beginning of their name, for those who own a project.")
         .query(&[("q", Needed, "The beginning of the name.")])
         .lists::<users::Person>(),
     Endpoint::new("POST", "/api/users", PresentAdmin, users::add)
         .about("Adds a user.")
-        .takes::<users::NewUser>()
-        .returns::<users::AddedUser>(201)
+        .takes::<messages::NewUser>()
+        .returns::<messages::AddedUser>(201)
         .hashes(),
     Endpoint::new("GET", "/api/users/{name}", Admin, users::one)
         .about("Returns a user.")
-        .returns::<users::User>(200),
+        .returns::<messages::User>(200),
     Endpoint::new("PATCH", "/api/users/{name}", PresentAdmin, users::update)
         .about("Changes a user. An admin always remains.")
-        .takes::<users::UserChange>()
-        .returns::<users::User>(200)
+        .takes::<messages::UserChange>()
+        .returns::<messages::User>(200)
         .hashes(),
     Endpoint::new("DELETE", "/api/users/{name}", PresentAdmin, users::remove)
         .about(
@@ -146,15 +147,15 @@ const OTHERS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/tokens", User, tokens::list)
         .about("Lists devices and app passwords: the caller's own, or those of all users for an admin.")
         .query(&[("user", Text, "Only those of this user.")])
-        .lists::<tokens::TokenEntry>(),
+        .lists::<messages::TokenEntry>(),
     Endpoint::new("POST", "/api/tokens", Present, tokens::add)
         .about("Creates an app password for the caller.")
-        .takes::<tokens::NewAppPassword>()
-        .returns::<tokens::CreatedAppPassword>(201),
+        .takes::<messages::NewAppPassword>()
+        .returns::<messages::CreatedAppPassword>(201),
     Endpoint::new("PATCH", "/api/tokens/{id}", Token, tokens::rename)
         .about("Renames a device or an app password.")
-        .takes::<tokens::TokenChange>()
-        .returns::<tokens::TokenEntry>(200),
+        .takes::<messages::TokenChange>()
+        .returns::<messages::TokenEntry>(200),
     Endpoint::new("DELETE", "/api/tokens/{id}", TokenEnd, tokens::remove)
         .about("Removes a device or an app password, which can then no longer log in."),
     SET_PASSWORD,
@@ -164,49 +165,49 @@ const OTHERS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/projects", User, projects::list)
         .about("Lists the caller's projects, or all projects for an admin.")
         .query(&[("deleted", Flag, "`true` for those that can be restored.")])
-        .lists::<projects::Project>(),
+        .lists::<messages::Project>(),
     Endpoint::new("POST", "/api/projects", User, projects::add)
         .about("Adds a project, which the caller owns.")
-        .takes::<projects::NewProject>()
-        .returns::<projects::Project>(201),
+        .takes::<messages::NewProject>()
+        .returns::<messages::Project>(201),
     Endpoint::new("GET", "/api/projects/{project}", DESCRIBE, projects::one)
         .about("Returns a project.")
-        .returns::<projects::Project>(200),
+        .returns::<messages::Project>(200),
     Endpoint::new("PATCH", "/api/projects/{project}", MANAGE, projects::update)
         .about("Changes a project.")
-        .takes::<projects::ProjectChange>()
-        .returns::<projects::Project>(200),
+        .takes::<messages::ProjectChange>()
+        .returns::<messages::Project>(200),
     Endpoint::new("DELETE", "/api/projects/{project}", MANAGE, projects::remove)
         .about("Deletes a project, which can be restored for 30 days.")
-        .returns::<projects::DeletedProject>(202),
+        .returns::<messages::DeletedProject>(202),
     Endpoint::new("POST", "/api/projects/{project}/restore", MANAGE, projects::restore)
         .about("Restores a deleted project.")
-        .returns::<projects::Project>(200),
+        .returns::<messages::Project>(200),
     Endpoint::new("POST", "/api/projects/{project}/owner", MANAGE, members::transfer)
         .about(
             "Makes a user an owner. Owners who name themselves also pay for the project from then on. An \
              admin can name any user for that.",
         )
-        .takes::<members::NewOwner>()
-        .returns::<projects::Project>(200),
+        .takes::<messages::NewOwner>()
+        .returns::<messages::Project>(200),
     Endpoint::new("GET", "/api/projects/{project}/members", DESCRIBE, members::list)
         .about("Lists the members of a project by name.")
-        .lists::<members::Member>(),
+        .lists::<messages::Member>(),
     Endpoint::new("POST", "/api/projects/{project}/members", MANAGE, members::add)
         .about("Adds a member.")
-        .takes::<members::NewMember>()
-        .returns::<members::Member>(201),
+        .takes::<messages::NewMember>()
+        .returns::<messages::Member>(201),
     Endpoint::new("PATCH", "/api/projects/{project}/members", MANAGE, members::update)
         .about("Gives a member another role. An owner always remains.")
-        .takes::<members::NewMember>()
-        .returns::<members::Member>(200),
+        .takes::<messages::NewMember>()
+        .returns::<messages::Member>(200),
     Endpoint::new("DELETE", "/api/projects/{project}/members", MANAGE_OR_SELF, members::remove)
         .about("Removes a member. Members leave with their password. An owner always remains.")
         .query(&[("user", Needed, "The name of the member.")]),
     Endpoint::new("PATCH", "/api/projects/{project}/members/{user}", MANAGE, members::update)
         .about("Gives a member another role. An owner always remains.")
-        .takes::<members::MemberChange>()
-        .returns::<members::Member>(200),
+        .takes::<messages::MemberChange>()
+        .returns::<messages::Member>(200),
     Endpoint::new("DELETE", "/api/projects/{project}/members/{user}", MANAGE_OR_SELF, members::remove)
         .about("Removes a member. Members leave with their password. An owner always remains."),
     Endpoint::new("GET", "/api/projects/{project}/files/{path}", READ, files::one)
@@ -227,15 +228,15 @@ const OTHERS: &[Endpoint] = &[
     REQUEST_FILE.formerly_at("/api/projects/{project}/files/download"),
     Endpoint::new("GET", "/api/projects/{project}/transfers", READ, transfers::list)
         .about("Lists the transfers of the caller, or of all members for an owner, newest first.")
-        .query(&[("status", Word(&transfers::STATES), "Only those in this state.")])
-        .lists::<transfers::TransferEntry>(),
+        .query(&[("status", Word(&messages::STATES), "Only those in this state.")])
+        .lists::<messages::TransferEntry>(),
     Endpoint::new("GET", "/api/projects/{project}/transfers/{id}", READ, transfers::one)
         .about("Returns how far a transfer is.")
-        .returns::<transfers::TransferEntry>(200),
+        .returns::<messages::TransferEntry>(200),
     Endpoint::new("PATCH", "/api/projects/{project}/transfers/{id}", READ, transfers::update)
         .about("Pauses, resumes or cancels a transfer, or reports its progress.")
-        .takes::<transfers::TransferChange>()
-        .returns::<transfers::TransferEntry>(200),
+        .takes::<messages::TransferChange>()
+        .returns::<messages::TransferEntry>(200),
     Endpoint::new("GET", "/api/projects/{project}/transfers/{id}/events", READ, transfers::events)
         .about("Lists what happened to a transfer, in order.")
         .lists::<transfers::TransferEventEntry>(),
@@ -302,37 +303,37 @@ const OTHERS: &[Endpoint] = &[
         .opens_socket(),
     Endpoint::new("GET", "/api/projects/{project}/invites", MANAGE, invites::list)
         .about("Lists the invitations to a project that can still be accepted.")
-        .lists::<invites::Invite>(),
+        .lists::<messages::Invite>(),
     Endpoint::new("POST", "/api/projects/{project}/invites", PresentIn(ProjectAction::Manage), invites::add)
         .about("Invites people to a project. They need no account.")
-        .takes::<invites::NewInvite>()
-        .returns::<invites::CreatedInvite>(201),
+        .takes::<messages::NewInvite>()
+        .returns::<messages::CreatedInvite>(201),
     Endpoint::new("DELETE", "/api/projects/{project}/invites/{id}", MANAGE, invites::remove)
         .about("Removes an invitation. Those who have joined with it stay members."),
     Endpoint::new("GET", "/api/projects/{project}/shares", SHARE, shares::list)
         .about("Lists the share links of a project.")
-        .lists::<shares::Share>(),
+        .lists::<messages::Share>(),
     Endpoint::new("POST", "/api/projects/{project}/shares", SHARE, shares::add)
         .about("Makes a share link, which opens a file or a folder to people without an account.")
-        .takes::<shares::NewShare>()
-        .returns::<shares::CreatedShare>(201)
+        .takes::<messages::NewShare>()
+        .returns::<messages::CreatedShare>(201)
         .hashes(),
     Endpoint::new("GET", "/api/shares", User, shares::list_own)
         .about("Lists the share links that the caller has made, in all projects.")
-        .lists::<shares::Share>(),
+        .lists::<messages::Share>(),
     Endpoint::new("PATCH", "/api/projects/{project}/shares/{id}", SHARE, shares::update)
         .about("Changes what a share link allows. Members change their own links, and owners all.")
-        .takes::<shares::ShareUpdate>()
-        .returns::<shares::Share>(200)
+        .takes::<messages::ShareUpdate>()
+        .returns::<messages::Share>(200)
         .hashes(),
     Endpoint::new("DELETE", "/api/projects/{project}/shares/{id}", SHARE, shares::remove)
         .about("Removes a share link. Members remove their own links, and owners all."),
     Endpoint::new("GET", "/api/invites/{token}", Open, invites::one)
         .about("Returns what an invitation is for.")
-        .returns::<invites::Invitation>(200),
+        .returns::<messages::Invitation>(200),
     Endpoint::new("POST", "/api/invites/{token}/accept", Invited, invites::accept)
         .about("Accepts an invitation: for the caller, or for a new user, who gets an account.")
-        .takes::<invites::NewAccount>()
-        .returns::<invites::Membership>(201)
+        .takes::<messages::NewAccount>()
+        .returns::<messages::Membership>(201)
         .hashes(),
 ];

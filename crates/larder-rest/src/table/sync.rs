@@ -8,24 +8,24 @@ use crate::parameters::ParameterFormat::{Flag, Text};
 use crate::people::{self, tokens};
 use crate::sync::{bandwidth, devices, limits, placements, runs, schedules, selective};
 use crate::uploads::{self, chunk, tus, unfinished};
-use larder_messages as report;
+use larder_messages as messages;
 
 const PROJECT: Parameter = ("project", Text, "The id or the name of the project; `home` without it.");
 
 const ADD_DEVICE: Endpoint = Endpoint::new("POST", "/api/devices", Present, people::devices::add)
     .about("Registers a device of the caller, which then logs in with its token.")
-    .takes::<people::devices::NewDevice>()
-    .returns::<people::devices::RegisteredDevice>(201);
+    .takes::<messages::NewDevice>()
+    .returns::<messages::RegisteredDevice>(201);
 const REMOVE_DEVICE: Endpoint = Endpoint::new("DELETE", "/api/devices/{id}", TokenEnd, tokens::remove)
     .about("Removes a device, which can then no longer log in. `current` is the one that sends this.");
 
 const LIST_UPLOADS: Endpoint = Endpoint::new("GET", "/api/uploads", Writer, unfinished::list)
     .about("Lists the unfinished uploads of the caller.")
-    .lists::<unfinished::OpenUpload>();
+    .lists::<messages::OpenUpload>();
 const START_UPLOAD: Endpoint = Endpoint::new("POST", "/api/uploads", Writer, uploads::start)
     .about("Starts an upload that can be resumed, or returns an interrupted one of the same file.")
-    .takes::<uploads::NewUpload>()
-    .returns::<uploads::StartedUpload>(201);
+    .takes::<messages::NewUpload>()
+    .returns::<messages::StartedUpload>(201);
 const STORE_CHUNK: Endpoint =
     Endpoint::streamed("POST", "/api/uploads/{id}/chunks/{number}", Writer, chunk::receive)
         .about("Stores a chunk, in any order. The last missing one publishes the file.")
@@ -33,11 +33,11 @@ const STORE_CHUNK: Endpoint =
         .returns::<chunk::ReceivedChunk>(200);
 const SHOW_UPLOAD: Endpoint = Endpoint::new("GET", "/api/uploads/{id}", Writer, uploads::progress)
     .about("Returns how far an upload is.")
-    .returns::<uploads::UploadProgress>(200);
+    .returns::<messages::UploadProgress>(200);
 const RESUME_UPLOAD: Endpoint = Endpoint::new("PATCH", "/api/uploads/{id}", Writer, uploads::resume)
     .about("Renews an upload, and returns which chunks are missing.")
     .takes::<uploads::UploadResumption>()
-    .returns::<uploads::ResumedUpload>(200);
+    .returns::<messages::ResumedUpload>(200);
 const END_UPLOAD: Endpoint = Endpoint::new("DELETE", "/api/uploads/{id}", Writer, uploads::cancel)
     .about("Ends an upload and forgets what has arrived.");
 
@@ -63,23 +63,23 @@ const END_BY_TUS: Endpoint = Endpoint::streamed("DELETE", "/api/tus/{id}", Write
 const LIST_SCHEDULES: Endpoint = Endpoint::new("GET", "/api/schedules", User, schedules::list)
     .about("Lists the schedules of the caller, each with its next runs and its last result.")
     .query(&[("server", Flag, "`true` lists the schedules of the server. Only admins may do that.")])
-    .lists::<schedules::ScheduleEntry>();
+    .lists::<messages::ScheduleEntry>();
 const ADD_SCHEDULE: Endpoint = Endpoint::new("POST", "/api/schedules", User, schedules::add)
     .about("Makes a schedule for a folder of the caller's device, or, for admins, a task of the server.")
-    .takes::<schedules::NewSchedule>()
-    .returns::<schedules::ScheduleEntry>(201);
+    .takes::<messages::NewSchedule>()
+    .returns::<messages::ScheduleEntry>(201);
 const REMOVE_SCHEDULE: Endpoint = Endpoint::new("DELETE", "/api/schedules/{id}", User, schedules::remove)
     .about("Removes a schedule, and cancels its run.");
 const RUN_SCHEDULE: Endpoint = Endpoint::new("POST", "/api/schedules/{id}/runs", User, schedules::run)
     .about("Lets a schedule run now, once.")
-    .returns::<schedules::ScheduleEntry>(200)
+    .returns::<messages::ScheduleEntry>(200)
     .repeatable();
 const CLAIM_RUN: Endpoint = Endpoint::new("POST", "/api/devices/current/runs", User, runs::claim)
     .about("Gives the device that sends this its next run, if that is due.")
-    .returns::<runs::NextRun>(200);
+    .returns::<messages::NextRun>(200);
 const REPORT_RUN: Endpoint = Endpoint::new("POST", "/api/schedules/{id}/reports", User, runs::report)
     .about("Records how a run goes. 404 means that it was cancelled.")
-    .takes::<runs::NewRunReport>();
+    .takes::<messages::NewRunReport>();
 
 pub(super) const OF_SYNC: &[Endpoint] = &[
     Endpoint::new("GET", "/api/devices", User, devices::list)
@@ -99,9 +99,9 @@ pub(super) const OF_SYNC: &[Endpoint] = &[
         .about(
             "Takes the state of the device that sends this, which was asked for it, and returns its orders.",
         )
-        .takes::<report::DeviceReport>()
+        .takes::<messages::DeviceReport>()
         .takes_up_to(devices::REPORT_BYTES, devices::MEMORY_BYTES)
-        .returns::<report::DeviceOrders>(200),
+        .returns::<messages::DeviceOrders>(200),
     Endpoint::new("GET", "/api/devices/{id}/rules", User, placements::list)
         .about("Returns the rules that say what a device keeps, shows and hides.")
         .query(&[PROJECT])
@@ -148,7 +148,7 @@ pub(super) const OF_SYNC: &[Endpoint] = &[
     Endpoint::new("PATCH", "/api/schedules/{id}", User, schedules::update)
         .about("Stops a schedule and cancels its run, or lets it run again.")
         .takes::<schedules::ScheduleChange>()
-        .returns::<schedules::ScheduleEntry>(200),
+        .returns::<messages::ScheduleEntry>(200),
     REMOVE_SCHEDULE,
     RUN_SCHEDULE,
     CLAIM_RUN,
@@ -195,11 +195,11 @@ pub(super) const OF_SYNC: &[Endpoint] = &[
     LIST_SCHEDULES.formerly_at("/api/sync/schedule/list"),
     Endpoint::new("POST", "/api/sync/schedule/{id}/disable", User, schedules::disable)
         .about("Stops a schedule until it is enabled again, and cancels its run.")
-        .returns::<schedules::ScheduleEntry>(200)
+        .returns::<messages::ScheduleEntry>(200)
         .deprecated(),
     Endpoint::new("POST", "/api/sync/schedule/{id}/enable", User, schedules::enable)
         .about("Lets a schedule run again.")
-        .returns::<schedules::ScheduleEntry>(200)
+        .returns::<messages::ScheduleEntry>(200)
         .deprecated(),
     RUN_SCHEDULE.formerly_at("/api/sync/schedule/{id}/run"),
     REMOVE_SCHEDULE.formerly_at("/api/sync/schedule/{id}"),

@@ -2,75 +2,19 @@
 //! do that, and `larder-policy` what follows from it in each state.
 
 use super::request::checked_hash;
-use super::{STATES, shown};
+use super::shown;
 use crate::call::ApiCall;
 use crate::files;
 use crate::reply::{Outcome, Reply};
-use crate::words;
 use http::StatusCode;
 use larder_api::Failure;
 use larder_core::{Error, ErrorKind, Result};
+use larder_messages::{TransferAction, TransferChange};
 use larder_policy::transfer::{TransferInput, TransferState};
 use larder_team::{ProjectAction, TransferReport, TransferStatus};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa::openapi::schema::ObjectBuilder;
 
-/// The words for [`TransferAction`].
-const ACTIONS: [&str; 5] = ["pause", "resume", "cancel", "progress", "fail"];
 /// The longest message about an error, in bytes.
 const MESSAGE_MAX_BYTES: usize = 1000;
-
-/// The action on a transfer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum TransferAction {
-    /// Stop it until it is resumed.
-    Pause,
-    /// Let it go on.
-    Resume,
-    /// End it.
-    Cancel,
-    /// Report how far it is.
-    Progress,
-    /// End it because the receiver gives up.
-    Fail,
-}
-
-/// A change of a transfer, with an `action` or a new `status`. All other fields belong to `progress`, and
-/// `error_message` also to `fail`.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-pub struct TransferChange {
-    /// The action.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(schema_with = action_or_null)]
-    pub action: Option<TransferAction>,
-    /// The state that the transfer should have, in place of an action. With `completed`, the receiver has all
-    /// bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(schema_with = status_or_null)]
-    pub status: Option<TransferState>,
-    /// How much of the file the receiver has, in bytes. With all of them, the transfer is completed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bytes_transferred: Option<u64>,
-    /// The BLAKE3 or SHA-256 hash of what was received. It counts only with all bytes. If it is wrong,
-    /// another source sends the file again, and if there is none, the transfer fails. The status is 503 while
-    /// the server is still computing the hash of the file: send the report again.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub file_hash: Option<String>,
-    /// For `progress`, why the present source cannot send the right content. Another one does, or the
-    /// transfer fails. For `fail`, why the receiver gives up, such as a full disk.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error_message: Option<String>,
-}
-
-fn action_or_null() -> ObjectBuilder {
-    words::one_of_or_null(&ACTIONS)
-}
-
-fn status_or_null() -> ObjectBuilder {
-    words::one_of_or_null(&STATES)
-}
 
 /// Changes a transfer, or reports its progress.
 pub(crate) fn update(call: &ApiCall) -> Outcome {
@@ -80,83 +24,80 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
     let id = call.param("id");
     if let Some(status) = change.status.take() {
         let TransferStatus { transfer, .. } = call.team.transfers().status(by, &entered, id)?;
-        change = change.for_status(status, transfer.file.total_bytes())?;
+        change = for_status(change, status, transfer.file.total_bytes())?;
     }
-    let input = change.input(|report| call.team.transfers().fault_of(by, &entered, id, report))?;
+    let input = input_of(change, |report| call.team.transfers().fault_of(by, &entered, id, report))?;
     let changed = call.team.transfers().change(by, &entered, id, &input).map_err(refused)?;
     Ok(Reply::ok(&shown(changed)))
 }
 
-impl TransferChange {
-    /// Returns a change without a report.
-    pub fn new(action: TransferAction) -> Self {
-        Self { action: Some(action), ..Self::default() }
+/// Returns the change with the action that leads to `status`. A file of `total_bytes` that is still in
+/// progress is not complete, whatever its sender has counted.
+fn for_status(
+    change: TransferChange,
+    status: TransferState,
+    total_bytes: u64,
+) -> Result<TransferChange, Failure> {
+    if change.action.is_some() {
+        return Err(Failure::invalid("status", "there is an `action`, too"));
     }
+    let last = |bytes: u64| bytes.min(total_bytes.saturating_sub(1));
+    Ok(match status {
+        TransferState::InProgress => {
+            let bytes_transferred = change.bytes_transferred.map(last);
+            TransferChange { action: Some(TransferAction::Progress), bytes_transferred, ..change }
+        }
+        TransferState::Completed => {
+            let bytes_transferred = Some(total_bytes);
+            TransferChange { action: Some(TransferAction::Progress), bytes_transferred, ..change }
+        }
+        TransferState::Failed => {
+            let why = change.error_message.unwrap_or_else(|| "the transfer has failed".to_owned());
+            TransferChange { error_message: Some(why), ..TransferChange::new(TransferAction::Fail) }
+        }
+        TransferState::Pending => TransferChange::new(TransferAction::Resume),
+        TransferState::Paused => TransferChange::new(TransferAction::Pause),
+        TransferState::Cancelled => TransferChange::new(TransferAction::Cancel),
+    })
+}
 
-    /// Returns the change with the action that leads to `status`. A file of `total_bytes` that is still in
-    /// progress is not complete, whatever its sender has counted.
-    fn for_status(self, status: TransferState, total_bytes: u64) -> Result<Self, Failure> {
-        if self.action.is_some() {
-            return Err(Failure::invalid("status", "there is an `action`, too"));
-        }
-        let last = |bytes: u64| bytes.min(total_bytes.saturating_sub(1));
-        Ok(match status {
-            TransferState::InProgress => {
-                let bytes_transferred = self.bytes_transferred.map(last);
-                Self { action: Some(TransferAction::Progress), bytes_transferred, ..self }
-            }
-            TransferState::Completed => {
-                let bytes_transferred = Some(total_bytes);
-                Self { action: Some(TransferAction::Progress), bytes_transferred, ..self }
-            }
-            TransferState::Failed => {
-                let why = self.error_message.unwrap_or_else(|| "the transfer has failed".to_owned());
-                Self { error_message: Some(why), ..Self::new(TransferAction::Fail) }
-            }
-            TransferState::Pending => Self::new(TransferAction::Resume),
-            TransferState::Paused => Self::new(TransferAction::Pause),
-            TransferState::Cancelled => Self::new(TransferAction::Cancel),
-        })
+/// Returns the input of the transfer for this change. `fault` returns what is wrong with the content that
+/// a receiver reports.
+fn input_of(
+    change: TransferChange,
+    fault: impl FnOnce(TransferReport<'_>) -> Result<Option<String>>,
+) -> Result<TransferInput, Failure> {
+    let TransferChange { action, bytes_transferred, file_hash, error_message, .. } = change;
+    let action = action.ok_or_else(|| Failure::invalid("action", "missing"))?;
+    let has_progress = bytes_transferred.is_some() || file_hash.is_some();
+    if action != TransferAction::Progress && has_progress {
+        return Err(Failure::invalid("action", "only `progress` has a report"));
     }
-
-    /// Returns the input of the transfer for this change. `fault` returns what is wrong with the content that
-    /// a receiver reports.
-    fn input(
-        self,
-        fault: impl FnOnce(TransferReport<'_>) -> Result<Option<String>>,
-    ) -> Result<TransferInput, Failure> {
-        let Self { action, bytes_transferred, file_hash, error_message, .. } = self;
-        let action = action.ok_or_else(|| Failure::invalid("action", "missing"))?;
-        let has_progress = bytes_transferred.is_some() || file_hash.is_some();
-        if action != TransferAction::Progress && has_progress {
-            return Err(Failure::invalid("action", "only `progress` has a report"));
-        }
-        let is_report = matches!(action, TransferAction::Progress | TransferAction::Fail);
-        if !is_report && error_message.is_some() {
-            return Err(Failure::invalid("action", "only `progress` and `fail` have a message"));
-        }
-        let reason = error_message.map(checked_reason).transpose()?;
-        Ok(match action {
-            TransferAction::Pause => TransferInput::Pause,
-            TransferAction::Resume => TransferInput::Resume,
-            TransferAction::Cancel => TransferInput::Cancel,
-            TransferAction::Fail => {
-                TransferInput::GivenUp(reason.ok_or_else(|| Failure::invalid("error_message", "missing"))?)
-            }
-            TransferAction::Progress => {
-                let hash = file_hash.as_deref().map(checked_hash).transpose()?;
-                if let Some(why) = reason {
-                    return Ok(TransferInput::Rejected(why));
-                }
-                let done_bytes =
-                    bytes_transferred.ok_or_else(|| Failure::invalid("bytes_transferred", "missing"))?;
-                match fault(TransferReport { done_bytes, hash: hash.as_deref() })? {
-                    Some(why) => TransferInput::Rejected(why),
-                    None => TransferInput::Arrived(done_bytes),
-                }
-            }
-        })
+    let is_report = matches!(action, TransferAction::Progress | TransferAction::Fail);
+    if !is_report && error_message.is_some() {
+        return Err(Failure::invalid("action", "only `progress` and `fail` have a message"));
     }
+    let reason = error_message.map(checked_reason).transpose()?;
+    Ok(match action {
+        TransferAction::Pause => TransferInput::Pause,
+        TransferAction::Resume => TransferInput::Resume,
+        TransferAction::Cancel => TransferInput::Cancel,
+        TransferAction::Fail => {
+            TransferInput::GivenUp(reason.ok_or_else(|| Failure::invalid("error_message", "missing"))?)
+        }
+        TransferAction::Progress => {
+            let hash = file_hash.as_deref().map(checked_hash).transpose()?;
+            if let Some(why) = reason {
+                return Ok(TransferInput::Rejected(why));
+            }
+            let done_bytes =
+                bytes_transferred.ok_or_else(|| Failure::invalid("bytes_transferred", "missing"))?;
+            match fault(TransferReport { done_bytes, hash: hash.as_deref() })? {
+                Some(why) => TransferInput::Rejected(why),
+                None => TransferInput::Arrived(done_bytes),
+            }
+        }
+    })
 }
 
 fn checked_reason(why: String) -> Result<String, Failure> {
@@ -181,31 +122,11 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn words_are_those_that_values_become() {
-        let actions = [
-            TransferAction::Pause,
-            TransferAction::Resume,
-            TransferAction::Cancel,
-            TransferAction::Progress,
-            TransferAction::Fail,
-        ];
-        assert_eq!(json!(actions), json!(ACTIONS));
-    }
-
-    #[test]
-    fn a_change_has_only_the_fields_that_are_set() {
-        let report =
-            TransferChange { bytes_transferred: Some(7), ..TransferChange::new(TransferAction::Progress) };
-        assert_eq!(json!(report), json!({ "action": "progress", "bytes_transferred": 7 }));
-        assert_eq!(json!(TransferChange::new(TransferAction::Pause)), json!({ "action": "pause" }));
-    }
-
-    #[test]
     fn a_status_is_another_way_to_write_an_action() {
         let input = |change: Value| {
             let mut change: TransferChange = serde_json::from_value(change).expect("the change is valid");
             let status = change.status.take().expect("there is a status");
-            change.for_status(status, 10).and_then(|change| change.input(|_| Ok(None))).ok()
+            for_status(change, status, 10).and_then(|change| input_of(change, |_| Ok(None))).ok()
         };
         for (change, expected) in [
             (json!({ "status": "in_progress", "bytes_transferred": 5 }), Some(TransferInput::Arrived(5))),
@@ -228,7 +149,7 @@ mod tests {
         let input = |change: Value| {
             let change: TransferChange = serde_json::from_value(change).expect("the change is valid");
             let is_wrong = |report: TransferReport<'_>| report.hash.is_some_and(|hash| hash != right);
-            change.input(|report| Ok(is_wrong(report).then(|| "another hash".to_owned()))).ok()
+            input_of(change, |report| Ok(is_wrong(report).then(|| "another hash".to_owned()))).ok()
         };
         let report = |hash: &str| json!({ "action": "progress", "bytes_transferred": 7, "file_hash": hash });
         assert_eq!(input(report(&right.to_uppercase())), Some(TransferInput::Arrived(7)));

@@ -3,76 +3,28 @@
 //!
 //! - `request` requests a file.
 //! - `change` pauses, resumes and cancels, and takes reports.
-//! - `progress` has the names of earlier interfaces.
 
 mod change;
-mod progress;
 mod request;
 
 pub(super) use change::update;
-pub use change::{TransferAction, TransferChange};
-pub use progress::FileProgress;
 pub(super) use request::request;
-pub use request::{NewDownload, RequestMode, RequestedDownload};
 
 use super::call::ApiCall;
 use super::files;
 use super::page::{LONG_ENTRIES_MAX, Section};
 use super::reply::{Outcome, Reply};
-use super::{time, words};
 use larder_api::Failure;
+use larder_messages::{FileProgress, STATES, TransferEntry, time, words};
 use larder_policy::transfer::{TransferEvent, TransferSource, TransferState, percent_of};
 use larder_team::{LoggedTransferEvent, ProjectAction, Transfer, TransferFilter, TransferStatus};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
-/// The words for [`TransferState`].
-pub(super) const STATES: [&str; 6] = ["in_progress", "pending", "paused", "failed", "cancelled", "completed"];
 /// The words for [`TransferEvent`].
 const EVENTS: [&str; 6] = ["started", "progress", "paused", "completed", "failed", "cancelled"];
-
-/// A transfer.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct TransferEntry {
-    /// 32 hexadecimal digits.
-    id: String,
-    /// The path that the file had in the project.
-    path: String,
-    /// The user who requested it.
-    user: String,
-    /// The device that receives the file, if it is known.
-    device_id: Option<String>,
-    /// The state.
-    #[serde(deserialize_with = "words::known")]
-    #[schema(schema_with = state)]
-    pub status: TransferState,
-    /// The part of the file that the receiver has, in bytes.
-    bytes_transferred: u64,
-    total_bytes: u64,
-    /// From 0 to 100, which means all.
-    percent_complete: u64,
-    /// Megabits a second, over the last ten seconds.
-    speed_mbps: f64,
-    /// The device that sends the file; null for the server, and while no device can be reached.
-    source_device: Option<String>,
-    /// Why it failed.
-    pub error_message: Option<String>,
-    /// 1 to 10, the most urgent; null if the request has none.
-    priority: Option<u8>,
-    /// When it was requested.
-    #[schema(format = DateTime)]
-    pub requested_at: String,
-    /// When the first bytes moved.
-    #[schema(format = DateTime)]
-    started_at: Option<String>,
-    /// When it was completed, failed or was cancelled.
-    #[schema(format = DateTime)]
-    completed_at: Option<String>,
-    #[serde(flatten)]
-    progress: FileProgress,
-}
 
 /// Something that happened to a transfer.
 #[derive(Serialize, ToSchema)]
@@ -94,10 +46,6 @@ pub(crate) struct TransferEventData {
     source_device: Option<String>,
     /// Why the transfer failed.
     error_message: Option<String>,
-}
-
-fn state() -> ObjectBuilder {
-    words::one_of(&STATES)
 }
 
 fn event() -> ObjectBuilder {

@@ -6,126 +6,19 @@ use crate::create::{create_and, first_reply};
 use crate::files;
 use crate::reply::{Outcome, Reply};
 use crate::values::entry;
-use crate::{time, words};
 use larder_api::Failure;
 use larder_core::{Timestamp, percent};
+use larder_messages::{
+    NewDownload, RequestMode, RequestedDownload, RequestedFile, TransferInfo, TransferProtocol, time,
+};
 use larder_policy::TransferSource;
 use larder_team::{Caller, NewTransfer, ProjectAction, ProjectHandle, Team, Transfer};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-use utoipa::openapi::schema::ObjectBuilder;
 
-/// The words for [`RequestMode`].
-const MODES: [&str; 2] = ["full", "delta"];
-/// The words for [`TransferProtocol`].
-const PROTOCOLS: [&str; 2] = ["http", "relay"];
 /// Digits of a BLAKE3 or SHA-256 hash.
 const HASH_DIGITS: usize = 64;
 /// The highest priority.
 const PRIORITY_MAX: u8 = 10;
 const NS_PER_MS: i64 = 1_000_000;
-
-/// How a device receives a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum RequestMode {
-    /// As a whole.
-    Full,
-    /// By the chunks that it lacks.
-    Delta,
-}
-
-/// The way from the source of a file to its receiver.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum TransferProtocol {
-    /// From the server, or from a device in the same network.
-    #[default]
-    Http,
-    /// From a device through the server.
-    Relay,
-}
-
-/// A file to request.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-pub struct NewDownload {
-    /// The path of the file in the project.
-    pub file_path: String,
-    /// The BLAKE3 or SHA-256 hash that the file must have, in 64 hexadecimal digits. If the server does not
-    /// know that of the file yet, it compares them at the end of the transfer.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub file_hash: Option<String>,
-    /// `full`, as without it, or `delta` for a device that receives only the chunks that it lacks.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(schema_with = mode_or_null)]
-    pub request_mode: Option<RequestMode>,
-    /// The device that receives the file: its name or its id. Without it, the one that sends the request.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub device_id: Option<String>,
-    /// 1 to 10, the most urgent. Programs that send files see it in the list of transfers.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1, maximum = 10)]
-    pub priority: Option<u8>,
-    /// After how many milliseconds the transfer fails, even if it moves. With 0 or null, it fails only after
-    /// 7 days without progress.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ttl_ms: Option<u64>,
-}
-
-/// A file that was requested.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct RequestedDownload {
-    /// Always true: a refusal is a problem.
-    success: bool,
-    /// The id of the transfer.
-    #[serde(default)]
-    #[schema(required = true)]
-    id: String,
-    /// The same, for earlier clients.
-    pub download_id: String,
-    file: RequestedFile,
-    transfer_info: TransferInfo,
-}
-
-/// The metadata of a requested file.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct RequestedFile {
-    /// The path in the project.
-    path: String,
-    /// The size in bytes.
-    size: u64,
-    /// The BLAKE3 hash; null if neither the server nor the request has it. The server may not know it for a
-    /// file that was just written.
-    hash: Option<String>,
-    /// The media type that the name stands for.
-    mime_type: String,
-}
-
-/// How a file is received.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct TransferInfo {
-    /// `http` from the server, or from a device in the same network. `relay` from a device through the
-    /// server.
-    #[serde(deserialize_with = "words::known")]
-    #[schema(schema_with = protocol)]
-    protocol: TransferProtocol,
-    /// The device that has the file; null for the server, and while no device can be reached.
-    source_device_id: Option<String>,
-    /// When the transfer fails, unless something arrives before.
-    #[schema(format = DateTime)]
-    expires_at: String,
-    /// Where the content is, below the address of the server: for `full` a file that is read with ranges, for
-    /// `delta` the call of the device protocol that returns chunks.
-    url: String,
-}
-
-fn mode_or_null() -> ObjectBuilder {
-    words::one_of_or_null(&MODES)
-}
-
-fn protocol() -> ObjectBuilder {
-    words::one_of(&PROTOCOLS)
-}
 
 /// Requests a file. A repeated request gets the first answer, even if the file has changed since.
 pub(crate) fn request(call: &ApiCall) -> Outcome {
@@ -225,16 +118,4 @@ pub(super) fn checked_hash(hash: &str) -> Result<String, Failure> {
         return Ok(hash.to_ascii_lowercase());
     }
     Err(Failure::invalid("file_hash", format_args!("expected {HASH_DIGITS} hexadecimal digits")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn words_are_those_that_values_become() {
-        assert_eq!(json!([RequestMode::Full, RequestMode::Delta]), json!(MODES));
-        assert_eq!(json!([TransferProtocol::Http, TransferProtocol::Relay]), json!(PROTOCOLS));
-    }
 }

@@ -4,7 +4,7 @@
 
 use super::multipart::{FORM, FormEvent, Multipart};
 use super::sums::{HashFunction, HashedPiece};
-use super::{UploadProgress, bytes_schema, run, to_usize};
+use super::{bytes_schema, progress_of, run, to_usize};
 use crate::endpoint::{Media, Schemas};
 use crate::reply::Reply;
 use crate::streamed::{PendingAnswer, StreamedCall};
@@ -17,6 +17,7 @@ use larder_api::answer::{self, BodyReader};
 use larder_api::{Body, Failure, Incoming};
 use larder_core::{Error, ErrorKind};
 use larder_gate::Intake;
+use larder_messages::UploadProgress;
 use larder_team::{PieceWriter, Upload};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -96,7 +97,7 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
         let piece = arrived.written().and_then(|piece| piece.verified(hash.as_deref()).ok_or_else(wrong));
         piece.and_then(PieceWriter::store).map_err(not_stored)?;
         let status = call.team.uploads().finish(call.by()?, &id)?;
-        Ok::<_, Failure>(UploadProgress::from_status(&status))
+        Ok::<_, Failure>(progress_of(&status))
     });
     let progress = stored.await?;
     Ok(Reply::ok(&ReceivedChunk { chunk_number: number, progress }).into_response())

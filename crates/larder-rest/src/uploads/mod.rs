@@ -16,17 +16,18 @@ pub use multipart::{FormEvent, Multipart};
 pub use numbered::{ArrivingPiece, receive_piece};
 
 use super::call::ApiCall;
-use super::change::given;
 use super::create::create;
 use super::endpoint::Schemas;
 use super::reply::{Outcome, Reply};
-use super::time;
 use http::StatusCode;
 use larder_api::Failure;
 use larder_core::{Error, ErrorKind, FILE_MAX_BYTES, Result};
 use larder_gate::Lane;
+use larder_messages::{
+    ChunkRange, NewUpload, PublishedFile, ResumedUpload, StartedUpload, UploadProgress, time, words,
+};
 use larder_team::{Caller, HOME, Pieces, ProjectAction, Team, Upload, UploadStatus};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::ops::Range;
 use std::sync::Arc;
@@ -35,132 +36,15 @@ use utoipa::ToSchema;
 /// The most ranges of missing chunks in an answer.
 const RANGES_MAX: usize = 1000;
 
-/// An upload to start.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewUpload {
-    /// The device that sends the file, as it calls itself.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub device_id: Option<String>,
-    /// The id or the name of the project; `home` without it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub project: Option<String>,
-    /// The folder of the file, which appears with the file if it does not exist. It may also be the path of
-    /// the file, which ends with `file_name`; a slash at the end says that it is a folder.
-    #[serde(default)]
-    pub file_path: String,
-    /// The name of the file.
-    pub file_name: String,
-    /// The size of the file, in bytes.
-    pub total_size: u64,
-    /// The size of each chunk but the last, in bytes. The server chooses it otherwise.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub chunk_size: Option<u64>,
-    /// The SHA-256 or BLAKE3 hash of the file, in 64 hexadecimal digits. The file is published only if it has
-    /// this hash.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub file_hash: Option<String>,
-    /// The version of the file that the upload replaces; 0 if there must be none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub if_version: Option<u64>,
-    /// When the file was modified.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = DateTime)]
-    pub modified_at: Option<String>,
-    /// False if a change of files publishes the content later, by its `upload_id`. Otherwise, the file
-    /// appears once all chunks have arrived.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub publish: Option<bool>,
-}
-
-/// An upload that was started. The same request returns one that was interrupted, if it has `file_hash` or
-/// `modified_at`.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct StartedUpload {
-    /// 32 hexadecimal digits.
-    #[serde(default)]
-    #[schema(required = true)]
-    id: String,
-    /// The same, for earlier clients.
-    pub upload_id: String,
-    /// The size of each chunk but the last, in bytes.
-    pub chunk_size: u64,
-    /// The number of chunks. They are numbered from 0.
-    total_chunks: u64,
-    /// For `resume`.
-    resume_token: String,
-    /// When the upload ends, unless it is resumed.
-    #[schema(format = DateTime)]
-    expires_at: String,
-}
-
-/// The progress of an upload.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct UploadProgress {
-    /// The id of the upload.
-    #[serde(default)]
-    #[schema(required = true)]
-    id: String,
-    /// The number of chunks that have arrived.
-    completed_chunks: u64,
-    total_chunks: u64,
-    /// How many bytes have arrived.
-    uploaded_bytes: u64,
-    /// The size of the file, in bytes.
-    total_size: u64,
-    /// From 0 to 100, with two decimals.
-    progress_percent: f64,
-    /// When the upload ends, unless it is resumed.
-    #[schema(format = DateTime)]
-    expires_at: String,
-    /// True once the content is published.
-    completed: bool,
-    /// The file; null before it is published, and for content that was published by another request.
-    pub file: Option<PublishedFile>,
-}
-
-/// A file that was uploaded.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct PublishedFile {
-    /// The path in the project.
-    pub path: String,
-    /// The version, for `if_version`.
-    pub version: u64,
-    /// The hash that was given as `file_hash`; null without one. The description of the file has its BLAKE3
-    /// hash as soon as the server knows it.
-    hash: Option<String>,
-}
-
 /// How to resume an upload.
 #[derive(Deserialize, ToSchema)]
 pub(crate) struct UploadResumption {
     /// The `resume_token` of the started upload. It is checked if it is given.
     resume_token: Option<String>,
     /// The version of the file that the upload now replaces; 0 if there must be none, null for any.
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "words::given")]
     #[schema(value_type = Option<u64>)]
     if_version: Option<Option<u64>>,
-}
-
-/// An upload that was resumed.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ResumedUpload {
-    /// The first chunk that is missing; `total_chunks` if none is.
-    resume_from_chunk: u64,
-    /// The chunks that are missing, in order: the first 1,000 ranges.
-    pub missing_ranges: Vec<ChunkRange>,
-    /// The progress.
-    #[serde(flatten)]
-    pub progress: UploadProgress,
-}
-
-/// Chunks that follow each other.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ChunkRange {
-    /// The number of the first one.
-    pub first: u64,
-    /// The number of the last one.
-    pub last: u64,
 }
 
 /// Starts an upload, or returns the one that the same client has started for the same file. An empty file is
@@ -209,7 +93,7 @@ pub(crate) fn start(call: &ApiCall) -> Outcome {
 /// Returns the progress of an upload.
 pub(crate) fn progress(call: &ApiCall) -> Outcome {
     let status = call.team.uploads().status(call.by()?, call.param("id"))?;
-    Ok(Reply::ok(&UploadProgress::from_status(&status)))
+    Ok(Reply::ok(&progress_of(&status)))
 }
 
 /// Renews an upload, and returns the missing chunks. If there are none, publishes the file, which another
@@ -228,7 +112,7 @@ pub(crate) fn resume(call: &ApiCall) -> Outcome {
     let missing = team.uploads().missing(&status.upload, RANGES_MAX)?;
     let missing_ranges: Vec<ChunkRange> =
         missing.into_iter().map(|range| chunks_of(range, status.upload.piece_bytes)).collect();
-    let progress = UploadProgress::from_status(&status);
+    let progress = progress_of(&status);
     let resume_from_chunk = missing_ranges.first().map_or(progress.total_chunks, |range| range.first);
     Ok(Reply::ok(&ResumedUpload { resume_from_chunk, missing_ranges, progress }))
 }
@@ -239,32 +123,30 @@ pub(crate) fn cancel(call: &ApiCall) -> Outcome {
     Ok(Reply::empty())
 }
 
-impl UploadProgress {
-    /// Describes an upload. Nothing of it changes once the file is published, because a client may repeat its
-    /// last chunk.
-    fn from_status(status: &UploadStatus) -> Self {
-        let Upload { path, hash, size_bytes, until, is_part, .. } = &status.upload;
-        let published = status.published();
-        let file = published.filter(|_| !is_part).map(|file| PublishedFile {
-            path: path.clone(),
-            version: file.version,
-            hash: hash.clone(),
-        });
-        Self {
-            id: status.upload.id(),
-            completed_chunks: status.completed_pieces(),
-            total_chunks: status.piece_count(),
-            uploaded_bytes: status.received_bytes,
-            total_size: *size_bytes,
-            progress_percent: if published.is_some() {
-                100.0
-            } else {
-                percent_of(status.received_bytes, *size_bytes)
-            },
-            expires_at: time::rfc3339(*until),
-            completed: published.is_some(),
-            file,
-        }
+/// Describes an upload. Nothing of it changes once the file is published, because a client may repeat its
+/// last chunk.
+fn progress_of(status: &UploadStatus) -> UploadProgress {
+    let Upload { path, hash, size_bytes, until, is_part, .. } = &status.upload;
+    let published = status.published();
+    let file = published.filter(|_| !is_part).map(|file| PublishedFile {
+        path: path.clone(),
+        version: file.version,
+        hash: hash.clone(),
+    });
+    UploadProgress {
+        id: status.upload.id(),
+        completed_chunks: status.completed_pieces(),
+        total_chunks: status.piece_count(),
+        uploaded_bytes: status.received_bytes,
+        total_size: *size_bytes,
+        progress_percent: if published.is_some() {
+            100.0
+        } else {
+            percent_of(status.received_bytes, *size_bytes)
+        },
+        expires_at: time::rfc3339(*until),
+        completed: published.is_some(),
+        file,
     }
 }
 

@@ -3,32 +3,8 @@
 use crate::call::ApiCall;
 use crate::page::{LONG_ENTRIES_MAX, Section};
 use crate::reply::Outcome;
-use crate::time;
+use larder_messages::{OpenUpload, time};
 use larder_team::UploadStatus;
-use serde::Serialize;
-use utoipa::ToSchema;
-
-/// An unfinished upload.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct OpenUpload {
-    /// 32 hexadecimal digits.
-    id: String,
-    /// The same, for earlier clients.
-    upload_id: String,
-    /// The id of the project.
-    project: Option<String>,
-    /// The path in the project; empty for a part that is joined with others later.
-    path: String,
-    /// The size of the file, in bytes.
-    total_size: u64,
-    /// How many bytes have arrived.
-    received_size: u64,
-    /// The device that sends the file, as it calls itself.
-    device_id: Option<String>,
-    /// When the upload ends, unless it is resumed.
-    #[schema(format = DateTime)]
-    expires_at: String,
-}
 
 /// Lists the unfinished uploads of the caller's user.
 pub(crate) fn list(call: &ApiCall) -> Outcome {

@@ -2,10 +2,9 @@
 //! folder once, with `lock_over`, and not for each entry.
 
 use super::pins::DevicePins;
-use super::time;
 use larder_core::{DrivePath, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role};
 use larder_drive::{Drive, HeldStates, LocalState, Lock};
-use larder_messages::{FileEntry, FileType, HoldingDevice, PinningDevice};
+use larder_messages::{FileEntry, FileType, HoldingDevice, PinningDevice, time};
 use larder_team::{Caller, ListedHolder, ProjectHandle, Team};
 use std::cell::{Cell, OnceCell};
 

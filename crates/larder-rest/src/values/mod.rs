@@ -4,5 +4,4 @@ pub(crate) mod author;
 pub(crate) mod entry;
 pub(crate) mod health;
 pub(crate) mod pins;
-pub(crate) mod time;
 pub(crate) mod user_limits;

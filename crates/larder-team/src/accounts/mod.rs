@@ -17,6 +17,7 @@ use crate::records::{
 use crate::tokens::Tokens;
 use crate::{ServiceParts, retry};
 use larder_core::{Error, ProjectNumber, Result, Role};
+use larder_messages::{NewUser, UserChange};
 use std::sync::Arc;
 
 /// Name of the user that the first start creates.
@@ -26,76 +27,26 @@ const EMAIL_MAX_BYTES: usize = 254;
 /// The guard record that counts the admins who can log in. The first admin creates it.
 const ADMINS: &str = "admins";
 
-/// A user to add.
-#[derive(Clone)]
-pub struct NewUser {
-    /// The name: letters, digits and `. _ - @`, at most 64 bytes.
-    pub name: String,
-    /// The password: 8 to 1024 bytes.
-    pub password: String,
-    /// The role on the whole server.
-    pub server_role: ServerRole,
-    /// The role in the project `home`; `None` for a user who is not a member of it.
-    pub home: Option<Role>,
-    /// The e-mail address.
-    pub email: Option<String>,
-    /// The quota in bytes for all projects that the user pays for.
-    pub quota_bytes: Option<u64>,
-}
-
-/// Changes of an account. `None` leaves a field as it is.
-#[derive(Clone, Default)]
-pub struct UserChange {
-    /// The role on the whole server.
-    pub server_role: Option<ServerRole>,
-    /// The e-mail address, or `Some(None)` to remove it.
-    pub email: Option<Option<String>>,
-    /// The quota in bytes for all projects that the user pays for, or `Some(None)` for no limit.
-    pub quota_bytes: Option<Option<u64>>,
-    /// True if the user cannot log in.
-    pub is_disabled: Option<bool>,
-    /// A new password.
-    pub password: Option<String>,
-    /// True to remove all devices and app passwords of the user, and all passkeys and linked identities.
-    pub ends_tokens: bool,
-    /// True to remove the second factor of a user who has lost it.
-    pub ends_second_factor: bool,
-    /// True to remove the passkeys of a user who has lost them.
-    pub ends_passkeys: bool,
-}
-
-impl UserChange {
-    /// Returns the events that `by` causes with it at the account `name`.
-    fn events(&self, by: &Caller, name: &str) -> Vec<AuditEvent> {
-        let Self {
-            server_role,
-            email,
-            quota_bytes,
-            is_disabled,
-            password,
-            ends_tokens,
-            ends_second_factor,
-            ..
-        } = self;
-        let settings = names_of_changed(&[
-            (server_role.is_some(), "server_role"),
-            (email.is_some(), "email"),
-            (quota_bytes.is_some(), "quota"),
-            (is_disabled.is_some(), "disabled"),
-        ]);
-        let events = names_of_changed(&[
-            (password.is_some(), "password-changed"),
-            // A change of the password that also ends tokens is a single event.
-            (*ends_tokens && password.is_none(), "tokens-ended"),
-            (*ends_second_factor, "second-factor-removed"),
-            (self.ends_passkeys, "passkeys-ended"),
-        ]);
-        let mut events: Vec<AuditEvent> = events.into_iter().map(|event| by.event(event, name)).collect();
-        if !settings.is_empty() {
-            events.push(AuditEvent { settings, ..by.event("user-changed", name) });
-        }
-        events
+/// Returns the events that `by` causes with a change of the account `name`.
+fn events_of(change: &UserChange, by: &Caller, name: &str) -> Vec<AuditEvent> {
+    let settings = names_of_changed(&[
+        (change.server_role.is_some(), "server_role"),
+        (change.email.is_some(), "email"),
+        (change.quota.is_some(), "quota"),
+        (change.disabled.is_some(), "disabled"),
+    ]);
+    let events = names_of_changed(&[
+        (change.password.is_some(), "password-changed"),
+        // A change of the password that also ends tokens is a single event.
+        (change.end_tokens && change.password.is_none(), "tokens-ended"),
+        (change.end_totp, "second-factor-removed"),
+        (change.end_passkeys, "passkeys-ended"),
+    ]);
+    let mut events: Vec<AuditEvent> = events.into_iter().map(|event| by.event(event, name)).collect();
+    if !settings.is_empty() {
+        events.push(AuditEvent { settings, ..by.event("user-changed", name) });
     }
+    events
 }
 
 /// The accounts of users, with their passwords.
@@ -163,11 +114,12 @@ impl Accounts {
     pub fn add(&self, by: &Caller, new: NewUser) -> Result<Prepared<Account>> {
         by.must_be_admin()?;
         self.callers.check_presence(by)?;
-        let NewUser { name, password, server_role, home, email, quota_bytes } = new;
+        let NewUser { name, password, server_role, role: home, email, quota: quota_bytes } = new;
         self.check_email(&name, email.as_deref())?;
         self.check_new_name(&name)?;
-        let hash = hash(&password, self.random)?;
-        let account = Account { email, quota_bytes, ..new_account(&name, server_role, hash) };
+        let hash = hash(&password.unwrap_or_default(), self.random)?;
+        let account =
+            Account { email, quota_bytes, ..new_account(&name, server_role.unwrap_or_default(), hash) };
         let mut changes = RecordChanges::default();
         self.admit(&mut changes, &account, home)?;
         changes.note(about_home(by, "user-added", &name));
@@ -243,7 +195,7 @@ impl Accounts {
     pub fn check_change(&self, by: &Caller, name: &str, change: &UserChange) -> Result<()> {
         by.must_be_admin()?;
         self.callers.check_presence(by)?;
-        let locks_out = change.password.is_some() || change.ends_second_factor || change.ends_passkeys;
+        let locks_out = change.password.is_some() || change.end_totp || change.end_passkeys;
         if locks_out && name == by.user { by.must_send_password() } else { Ok(()) }
     }
 
@@ -263,28 +215,28 @@ impl Accounts {
         let before = &seen.record;
         self.check_change(by, &before.name, &change)?;
         let mut changes = RecordChanges::default();
-        change.events(by, &before.name).into_iter().for_each(|event| changes.note(event));
+        events_of(&change, by, &before.name).into_iter().for_each(|event| changes.note(event));
         let mut after = before.clone();
         after.server_role = change.server_role.unwrap_or(after.server_role);
-        after.quota_bytes = change.quota_bytes.unwrap_or(after.quota_bytes);
+        after.quota_bytes = change.quota.unwrap_or(after.quota_bytes);
         if let Some(email) = change.email {
             self.check_email(&before.name, email.as_deref())?;
             after.email = email;
         }
-        if let Some(is_disabled) = change.is_disabled {
+        if let Some(is_disabled) = change.disabled {
             after.state = if is_disabled { AccountState::Disabled } else { AccountState::Active };
         }
         if let Some(password) = change.password {
             after.hash = hash(&password, self.random)?;
             after.has_first_password = false;
         }
-        if change.ends_second_factor {
+        if change.end_totp {
             after.second_factor = None;
         }
-        if change.ends_tokens {
+        if change.end_tokens {
             after.unlink(|_| true);
         }
-        if change.ends_tokens || change.ends_passkeys {
+        if change.end_tokens || change.end_passkeys {
             self.end_passkeys(by, &mut changes, &mut after)?;
         }
         changes.put(&after, Precondition::Version(seen.version));
@@ -293,7 +245,7 @@ impl Accounts {
         } else if after.is_active_admin() && !before.is_active_admin() {
             self.add_admin(&mut changes)?;
         }
-        if change.ends_tokens {
+        if change.end_tokens {
             self.tokens.forget_tokens(&mut changes, &before.name)?;
         }
         self.records.commit(changes)?;

@@ -19,6 +19,7 @@ use crate::records::{
 use crate::{DAY_NS, ServiceParts, retry};
 use larder_core::{Error, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
+use larder_messages::{NewInvite, time};
 use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
 
@@ -30,17 +31,6 @@ const USES_MAX: u32 = 1000;
 const USUAL_NS: i64 = 7 * DAY_NS;
 /// The longest time that an invitation can last: a year, which may have a leap day.
 const LONGEST_NS: i64 = 366 * DAY_NS;
-
-/// An invitation to make.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewInvite {
-    /// The role of those who join with it.
-    pub role: Role,
-    /// When it ends, within a year; `None` for 7 days from now.
-    pub expires: Option<Timestamp>,
-    /// How many users can join with it: 1 to 1,000.
-    pub uses: u32,
-}
 
 /// The invitations to all projects.
 pub struct Invites {
@@ -79,8 +69,9 @@ impl Invites {
         permit(by, found.number, found.role, ProjectAction::Manage)?;
         // A thief could sign up with it, and keep that account.
         self.callers.check_presence(by)?;
-        let expires = self.end_of(new.expires)?;
-        if !(1..=USES_MAX).contains(&new.uses) {
+        let expires = self.end_of(time::parse_given("expires", new.expires.as_deref())?)?;
+        let uses = new.uses.unwrap_or(1);
+        if !(1..=USES_MAX).contains(&uses) {
             return Err(Error::invalid(format!("uses: expected a number from 1 to {USES_MAX}")));
         }
         let mut changes = RecordChanges::default();
@@ -102,12 +93,12 @@ impl Invites {
             key,
             id,
             project: project.number,
-            role: new.role,
+            role: new.role.unwrap_or(Role::Editor),
             by: event.actor.clone(),
             is_from_admin: by.is_admin(),
             made: self.clock.now(),
             expires,
-            uses_left: new.uses,
+            uses_left: uses,
             other: UnknownFields::new(),
         };
         changes.put(&invite, Precondition::Absent);

@@ -3,30 +3,9 @@
 
 use super::{Stored, UnknownFields};
 use larder_core::Timestamp;
+use larder_messages::{AccountState, ServerRole};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
-
-/// The role of a user on the whole server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ServerRole {
-    /// Manages users, projects and settings.
-    Admin,
-    /// Uses the projects that have this user as a member.
-    User,
-}
-
-/// Whether a user can log in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum AccountState {
-    /// The user can log in.
-    Active,
-    /// An admin has disabled the account.
-    Disabled,
-    /// The account is being removed. Its name becomes free when all of its data is removed.
-    Leaving,
-}
 
 /// The second factor of a user. It has no `Debug`, so that no log contains them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,8 +2,9 @@
 //! the change. Only a later event of the same kind may replace it: see `audit_budget`. A record that events
 //! share lies at the end of its hour. A sweep removes records that have expired.
 
-use super::{RunOutcome, Stored, UnknownFields, ordered};
+use super::{Stored, UnknownFields, ordered};
 use larder_core::{ProjectNumber, Timestamp};
+use larder_messages::RunOutcome;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;

@@ -1,7 +1,8 @@
 //! Finds single records that several services need. It checks no permission.
 
-use super::{Account, AccountState, LastUse, Member, Project, Records, Token, Transfer, Versioned};
+use super::{Account, LastUse, Member, Project, Records, Token, Transfer, Versioned};
 use larder_core::{Error, ProjectNumber, Result};
+use larder_messages::AccountState;
 use larder_policy::transfer::TransferState;
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
 

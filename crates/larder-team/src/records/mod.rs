@@ -25,21 +25,23 @@ mod token;
 mod transfer;
 mod upload;
 
-pub use account::{Account, AccountState, LinkedIdentity, SecondFactor, ServerRole};
+pub use account::{Account, LinkedIdentity, SecondFactor};
 pub(crate) use audit::names_of_changed;
 pub use audit::{AuditEntry, AuditEvent, RequestClient};
 pub use changes::{Precondition, RecordChanges};
 pub use guard::GuardRecord;
 pub use invite::Invite;
+pub(crate) use larder_messages::{
+    AccountState, RunOutcome, Scopes, ServerRole, ServerTask, ShareKind, TokenKind,
+};
 pub(crate) use lookups::{USER_NAME_MAX_BYTES, of_project, unknown_project, unknown_user};
 pub use passkey::Passkey;
 pub use project::{FormerHistory, Member, Project};
-pub use schedule::{
-    FolderPair, LastRun, Resolution, RunOutcome, Schedule, ScheduledRun, ScheduledTask, ServerTask,
-};
+pub(crate) use schedule::shortened_outcome;
+pub use schedule::{FolderPair, LastRun, Schedule, ScheduledRun, ScheduledTask};
 pub use session::BrowserSession;
-pub use share::{LinkVisits, ShareKind, ShareLink};
-pub use token::{LastUse, Scopes, Token, TokenKind, is_token};
+pub use share::{LinkVisits, ShareLink};
+pub use token::{LastUse, Token, is_token};
 pub use transfer::{LoggedTransferEvent, Transfer};
 pub(crate) use upload::{Piece, Receipt};
 pub use upload::{Upload, UploadState, UploadedFile};

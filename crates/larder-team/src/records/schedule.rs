@@ -4,11 +4,10 @@
 use super::{Stored, UnknownFields, ordered};
 use jiff::tz::TimeZone;
 use larder_core::Timestamp;
+use larder_messages::{Resolution, RunOutcome, ServerTask};
 use larder_policy::schedule::Timing;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use std::collections::BTreeMap;
 
 /// The longest error of a run that is recorded, in bytes of JSON. A page of the audit log has up to 1,000
 /// runs, and must fit into 2 MiB.
@@ -27,18 +26,6 @@ pub enum ScheduledTask {
     Server(ServerTask),
 }
 
-/// A maintenance task of the server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ServerTask {
-    /// Verifies every stored byte.
-    Scrub,
-    /// Deletes history that is past its end, and chunks that nothing refers to.
-    GarbageCollection,
-    /// Counts the events of the audit log since the last report.
-    AuditReport,
-}
-
 /// A folder of a device, and the folder of a project with which it is synchronised.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FolderPair {
@@ -53,32 +40,6 @@ pub struct FolderPair {
     /// The resolution of conflicts; `None` for the default of the device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolution: Option<Resolution>,
-}
-
-/// The resolution of a conflict: the content of a file that was changed on both sides.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Resolution {
-    /// Both contents are kept, in two files.
-    KeepBoth,
-    /// The content that was modified last.
-    KeepNewest,
-    /// That of the device.
-    KeepLocal,
-    /// That of the server.
-    KeepServer,
-}
-
-impl Resolution {
-    /// Returns the name in the REST API, which is also an argument of `larder sync`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Resolution::KeepBoth => "keep_both",
-            Resolution::KeepNewest => "keep_newest",
-            Resolution::KeepLocal => "keep_local",
-            Resolution::KeepServer => "keep_server",
-        }
-    }
 }
 
 /// A schedule.
@@ -139,37 +100,15 @@ pub struct LastRun {
     pub outcome: RunOutcome,
 }
 
-/// The result of a run, or its progress.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunOutcome {
-    /// Statistics by name, such as `uploaded` or `freed_bytes`.
-    #[serde(default)]
-    pub counts: BTreeMap<String, u64>,
-    /// Why it failed; `None` if it succeeded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
-
-impl RunOutcome {
-    /// Returns the statistics of a command, from its answer in JSON: the numbers in it, and the lengths of
-    /// its lists.
-    pub fn from_answer(answer: &Value) -> Self {
-        let amount = |value: &Value| value.as_u64().or_else(|| Some(value.as_array()?.len() as u64));
-        let fields = answer.as_object().into_iter().flatten();
-        let counts = fields.filter_map(|(name, value)| Some((name.clone(), amount(value)?))).collect();
-        Self { counts, error: None }
-    }
-
-    /// Returns the outcome, shortened to the limits of a record. Devices may send more.
-    pub(crate) fn shortened(&self) -> Self {
-        let mut bytes = 0;
-        let counts = self.counts.iter().take_while(|count| {
-            bytes += json_bytes(count);
-            bytes <= COUNTS_MAX_BYTES
-        });
-        let counts = counts.map(|(name, amount)| (name.clone(), *amount)).collect();
-        Self { counts, error: self.error.as_deref().map(shortened) }
-    }
+/// Returns the outcome, shortened to the limits of a record. Devices may send more.
+pub(crate) fn shortened_outcome(outcome: &RunOutcome) -> RunOutcome {
+    let mut bytes = 0;
+    let counts = outcome.counts.iter().take_while(|count| {
+        bytes += json_bytes(count);
+        bytes <= COUNTS_MAX_BYTES
+    });
+    let counts = counts.map(|(name, amount)| (name.clone(), *amount)).collect();
+    RunOutcome { counts, error: outcome.error.as_deref().map(shortened) }
 }
 
 /// Returns an error as it is recorded: a long one ends with an ellipsis.
@@ -255,6 +194,7 @@ impl Stored for Schedule {
 mod tests {
     use super::*;
     use serde_json::json;
+    use std::collections::BTreeMap;
 
     #[test]
     fn an_answer_becomes_its_numbers_and_the_lengths_of_its_lists() {
@@ -268,13 +208,13 @@ mod tests {
     fn a_thousand_recorded_runs_fit_into_a_page() {
         for text in ["x", "ü", "\"", "\0", "🙂"] {
             let counts = (0..1000).map(|number| (format!("{number:03}{text}"), u64::MAX)).collect();
-            let recorded = RunOutcome { counts, error: Some(text.repeat(1000)) }.shortened();
+            let recorded = shortened_outcome(&RunOutcome { counts, error: Some(text.repeat(1000)) });
             let error = recorded.error.as_deref().expect("there is an error");
             assert!(error.starts_with(text) && error.ends_with('…') && !recorded.counts.is_empty());
             // The rest of an event takes up to 510 bytes: a client has a name of 100.
             assert!(1000 * (json_bytes(&recorded) + 510) < 2 << 20, "{recorded:?}");
         }
         let short = RunOutcome { counts: BTreeMap::new(), error: Some("x".repeat(510)) };
-        assert_eq!(short.shortened(), short);
+        assert_eq!(shortened_outcome(&short), short);
     }
 }

@@ -1,9 +1,10 @@
 //! The record of a session: a browser in which a user is logged in.
 
-use super::{Account, AccountState, Stored, UnknownFields};
+use super::{Account, Stored, UnknownFields};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use larder_core::Timestamp;
+use larder_messages::AccountState;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 

@@ -3,32 +3,9 @@
 
 use super::{Member, Stored, Token, UnknownFields};
 use larder_core::{NodeId, ProjectNumber, Timestamp};
+use larder_messages::ShareKind;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
-
-/// The kind of access that a share link gives.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ShareKind {
-    /// Read the file, or everything in the folder.
-    Read,
-    /// Add files to the folder, without seeing what is in it.
-    Upload,
-    /// Read everything in the folder, and add files to it.
-    Both,
-}
-
-impl ShareKind {
-    /// Returns true if people see what the link opens.
-    pub fn shows(self) -> bool {
-        self != ShareKind::Upload
-    }
-
-    /// Returns true if people can add files.
-    pub fn takes_files(self) -> bool {
-        self != ShareKind::Read
-    }
-}
 
 /// A share link. It has no debug output, so that no log contains the hash.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

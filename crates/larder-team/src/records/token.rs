@@ -4,6 +4,7 @@ use super::{Stored, UnknownFields, random_digits};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use larder_core::{ProjectNumber, Timestamp};
+use larder_messages::{Scopes, TokenKind, TokenUse, time};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -14,30 +15,6 @@ const ID_BYTES: usize = 8;
 const SECRET_BYTES: usize = 32;
 /// Characters of a secret: these bytes in base64url.
 const SECRET_LETTERS: usize = 43;
-
-/// The scope of a token. Each one includes those before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Scopes {
-    /// Read.
-    #[default]
-    Read,
-    /// Read and write files.
-    Write,
-    /// Everything that its user may do with a password, except making tokens and changing the password.
-    Admin,
-}
-
-/// The kind of client that uses a token.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum TokenKind {
-    /// A device, which mirrors a project.
-    Device,
-    /// A program that supports only a name and a password: the token is an app password.
-    #[default]
-    App,
-}
 
 /// A token, without the secret. A device is a token, too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,5 +136,12 @@ impl Stored for LastUse {
 
     fn with_key(self, key: Vec<u8>) -> Self {
         Self { key, ..self }
+    }
+}
+
+impl From<LastUse> for TokenUse {
+    fn from(last: LastUse) -> Self {
+        let LastUse { at, address, client, .. } = last;
+        Self { time: time::rfc3339(at), address, client }
     }
 }

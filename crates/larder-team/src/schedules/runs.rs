@@ -123,7 +123,7 @@ impl Schedules {
     /// errors of [`Schedules::claim_run`].
     pub fn report_run(&self, by: Option<&Caller>, id: &str, report: &RunReport) -> Result<()> {
         let device = runner(by)?;
-        let outcome = report.outcome.shortened();
+        let outcome = crate::records::shortened_outcome(&report.outcome);
         retry(|| {
             let found: Option<Versioned<Schedule>> = self.records.find(id.as_bytes())?;
             let has_lease = |run: &ScheduledRun| run.lease.as_ref() == Some(&report.lease);

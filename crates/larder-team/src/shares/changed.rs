@@ -2,24 +2,10 @@
 
 use super::{ShareLinks, about, check_kind, received};
 use crate::callers::Caller;
-use crate::records::{Precondition, RecordChanges, ShareKind, ShareLink};
+use crate::records::{Precondition, RecordChanges, ShareLink};
 use crate::{passwords, retry};
-use larder_core::{Result, Timestamp};
-
-/// Changes of a share link. `None` leaves a setting as it is, and `Some(None)` removes it.
-#[derive(Clone, Default)]
-pub struct ShareChange {
-    /// The kind of access. Limits that another kind does not have are removed.
-    pub kind: Option<ShareKind>,
-    /// When it ends.
-    pub expires: Option<Option<Timestamp>>,
-    /// The password that it asks for: 8 to 1024 bytes.
-    pub password: Option<Option<String>>,
-    /// How often it can still be used for a download.
-    pub downloads: Option<Option<u64>>,
-    /// How many files people can add in all, with those that they have added.
-    pub files: Option<u64>,
-}
+use larder_core::Result;
+use larder_messages::{ShareUpdate, time};
 
 impl ShareLinks {
     /// Changes a share link. Members change their own links, and owners all.
@@ -27,8 +13,9 @@ impl ShareLinks {
     /// # Errors
     /// Errors of [`permit`](crate::permit); `NotFound` for an unknown project or link; `Invalid` as for
     /// [`ShareLinks::make`]; errors of the store.
-    pub fn change(&self, by: &Caller, project: &str, id: &str, change: &ShareChange) -> Result<()> {
-        let ShareChange { kind, expires, password, downloads, files } = change;
+    pub fn change(&self, by: &Caller, project: &str, id: &str, change: &ShareUpdate) -> Result<()> {
+        let ShareUpdate { kind, expires, password, downloads, files } = change;
+        let expires = expires.as_ref().map(|end| time::parse_given("expires", end.as_deref())).transpose()?;
         let hashed = |password: &Option<String>| {
             password.as_deref().map(|password| passwords::hash(password, self.random)).transpose()
         };

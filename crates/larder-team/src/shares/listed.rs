@@ -5,27 +5,12 @@ use crate::access::{ProjectAction, permit};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, Member, RecordPage, ShareLink, Versioned, of_project};
 use larder_core::{DrivePath, Result, Role, existing};
+use larder_messages::{Share, time};
 use larder_store::catalog::{RecordCursor, RecordRange};
 
 /// The length of all paths in a page of share links, in bytes, after which it ends early. One path can have
 /// 512 KiB.
 const PATHS_BYTES: usize = 64 << 10;
-
-/// A share link in a list.
-pub struct ListedShare {
-    /// The link.
-    pub link: ShareLink,
-    /// The id of the project.
-    pub project: String,
-    /// The present path of what it opens; `None` if that was deleted.
-    pub path: Option<DrivePath>,
-    /// True if it opens a folder.
-    pub is_folder: bool,
-    /// The secret, if the caller has made the link; `None` also for a link of an earlier release.
-    pub secret: Option<String>,
-    /// How often it was opened; `None` if it never was.
-    pub visits: Option<LinkVisits>,
-}
 
 impl ShareLinks {
     /// Returns a page of the share links of a project, by maker, without those that have expired. A page with
@@ -39,7 +24,7 @@ impl ShareLinks {
         project: &str,
         after: Option<&RecordCursor>,
         limit: usize,
-    ) -> Result<RecordPage<ListedShare>> {
+    ) -> Result<RecordPage<Share>> {
         let entered = self.access.enter(by, project, ProjectAction::Share)?;
         self.shares_in(by, &of_project(entered.number), after, limit)
     }
@@ -53,7 +38,7 @@ impl ShareLinks {
         by: &Caller,
         after: Option<&RecordCursor>,
         limit: usize,
-    ) -> Result<RecordPage<ListedShare>> {
+    ) -> Result<RecordPage<Share>> {
         let page = self.access.in_projects(by, after, limit, |project, after, limit| {
             // The links of a viewer open nothing.
             if project.role == Role::Viewer {
@@ -70,7 +55,7 @@ impl ShareLinks {
     ///
     /// # Errors
     /// Errors of [`permit`]; `NotFound` for an unknown project or link; errors of the store.
-    pub fn find(&self, by: &Caller, project: &str, id: &str) -> Result<ListedShare> {
+    pub fn find(&self, by: &Caller, project: &str, id: &str) -> Result<Share> {
         let link = self.own_share(by, project, id)?;
         self.listed(by, link.record)
     }
@@ -81,7 +66,7 @@ impl ShareLinks {
         range: &RecordRange,
         after: Option<&RecordCursor>,
         mut limit: usize,
-    ) -> Result<RecordPage<ListedShare>> {
+    ) -> Result<RecordPage<Share>> {
         loop {
             let page: RecordPage<ShareLink> =
                 self.records.list(Some(ShareLink::BY_MAKER), range.clone(), after, limit)?;
@@ -97,13 +82,12 @@ impl ShareLinks {
 
     /// Returns the links with their present paths, up to the one at which these take more than
     /// [`PATHS_BYTES`].
-    fn with_paths(&self, by: &Caller, links: Vec<ShareLink>) -> Result<Vec<ListedShare>> {
+    fn with_paths(&self, by: &Caller, links: Vec<ShareLink>) -> Result<Vec<Share>> {
         let mut listed = Vec::with_capacity(links.len());
         let mut bytes = 0;
         for link in links {
             let share = self.listed(by, link)?;
-            let names = share.path.iter().flat_map(DrivePath::names);
-            bytes += names.map(|name| name.as_bytes().len() + 1).sum::<usize>();
+            bytes += share.path.as_ref().map_or(0, String::len);
             listed.push(share);
             if bytes > PATHS_BYTES {
                 break;
@@ -113,7 +97,7 @@ impl ShareLinks {
     }
 
     /// Describes a link, which need not be stored yet.
-    pub fn listed(&self, by: &Caller, link: ShareLink) -> Result<ListedShare> {
+    pub fn listed(&self, by: &Caller, link: ShareLink) -> Result<Share> {
         let drive = self.drives.open(link.project)?;
         let path = existing(drive.path_of(link.node))?;
         let node = existing(drive.node(link.node))?;
@@ -123,13 +107,22 @@ impl ShareLinks {
             None => None,
         };
         let visits: Option<Versioned<LinkVisits>> = self.records.find(&link.key)?;
-        Ok(ListedShare {
+        let secret = opened.and_then(|secret| String::from_utf8(secret).ok());
+        Ok(Share {
+            id: link.id,
             project: self.records.project(link.project)?.record.id,
-            path,
+            path: path.as_ref().map(DrivePath::to_text),
             is_folder: node.is_some_and(|node| node.is_folder()),
-            secret: opened.and_then(|secret| String::from_utf8(secret).ok()),
-            visits: visits.map(|kept| kept.record),
-            link,
+            kind: link.kind,
+            by: link.by,
+            made: time::rfc3339(link.made),
+            expires: link.expires.map(time::rfc3339),
+            password: link.hash.is_some(),
+            downloads: link.downloads_left,
+            files: link.files,
+            link: secret.map(|secret| format!("{}/s/{secret}", self.public_url)),
+            opened: visits.as_ref().map_or(0, |visits| visits.record.count),
+            last_opened_at: visits.map(|visits| time::rfc3339(visits.record.last)),
         })
     }
 }

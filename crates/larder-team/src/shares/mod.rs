@@ -12,8 +12,6 @@ mod listed;
 mod opened;
 mod received;
 
-pub use changed::ShareChange;
-pub use listed::ListedShare;
 pub use opened::OpenShare;
 
 use crate::access::{Access, ProjectAction, permit};
@@ -27,28 +25,12 @@ use crate::records::{
 use crate::{ServiceParts, passwords, retry};
 use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks};
+use larder_messages::{NewShare, time};
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
 use std::sync::Arc;
 
 /// The most share links of a project.
 const SHARES_MAX: u64 = 1000;
-
-/// A share link to make.
-#[derive(Clone)]
-pub struct NewShare {
-    /// The file or folder that it opens.
-    pub path: DrivePath,
-    /// The kind of access. Only a folder takes uploads.
-    pub kind: ShareKind,
-    /// When it ends; `None` if it lasts until it is removed.
-    pub expires: Option<Timestamp>,
-    /// The password that it asks for: 8 to 1024 bytes.
-    pub password: Option<String>,
-    /// How often it can be used for a download; `None` for no limit.
-    pub downloads: Option<u64>,
-    /// How many files people can add in all; `None` for 10,000.
-    pub files: Option<u64>,
-}
 
 /// The share links of all projects.
 pub struct ShareLinks {
@@ -60,6 +42,8 @@ pub struct ShareLinks {
     callers: Arc<Callers>,
     drives: Arc<Drives>,
     access: Arc<Access>,
+    /// What links begin with.
+    public_url: String,
     /// When the visits of clients were counted.
     visits: TokenUses,
     /// Lets one file at a time arrive by a link.
@@ -67,7 +51,7 @@ pub struct ShareLinks {
 }
 
 impl ShareLinks {
-    pub(crate) fn new(parts: &ServiceParts) -> Arc<Self> {
+    pub(crate) fn new(parts: &ServiceParts, public_url: &str) -> Arc<Self> {
         Arc::new(Self {
             records: parts.records.clone(),
             home: parts.home.clone(),
@@ -77,6 +61,7 @@ impl ShareLinks {
             callers: parts.callers.clone(),
             drives: parts.drives.clone(),
             access: parts.access.clone(),
+            public_url: public_url.to_owned(),
             visits: TokenUses::default(),
             arrivals: KeyedLocks::default(),
         })
@@ -90,10 +75,13 @@ impl ShareLinks {
     /// the project has 1,000 links; errors of the store.
     pub fn make(&self, by: &Caller, project: &str, new: &NewShare) -> Result<Prepared<(ShareLink, String)>> {
         let NewShare { path, kind, expires, password, downloads, files } = new;
+        let path = &DrivePath::from_text(path).map_err(|error| Error::invalid(format!("path: {error}")))?;
+        let kind = kind.unwrap_or_default();
+        let expires = time::parse_given("expires", expires.as_deref())?;
         let entered = self.access.enter(by, project, ProjectAction::Share)?;
         let node = entered.drive.resolve(path)?;
-        check_kind(node.kind, *kind, path)?;
-        self.check_limits(*kind, *expires, *downloads, *files)?;
+        check_kind(node.kind, kind, path)?;
+        self.check_limits(kind, expires, *downloads, *files)?;
         // The commit expects both records: if the member leaves meanwhile, it fails, and no link remains.
         let account = self.records.user(&by.user)?;
         let member = self.records.member(entered.number, &by.user)?.ok_or_else(unknown_project)?;
@@ -113,10 +101,10 @@ impl ShareLinks {
             id,
             project: entered.number,
             node: node.id,
-            kind: *kind,
+            kind,
             by: by.user.clone(),
             made: self.clock.now(),
-            expires: *expires,
+            expires,
             hash,
             downloads_left: *downloads,
             files: kind.takes_files().then(|| files.unwrap_or(received::FILES_MAX)),

@@ -117,7 +117,7 @@ fn only_a_user_who_is_there_gives_or_takes_access() {
         team.accounts().change(by, &team.records().user(name)?, change.clone()).map(drop)
     };
     let password = UserChange { password: Some("a thief's choice".into()), ..UserChange::default() };
-    let no_code = UserChange { ends_second_factor: true, ..UserChange::default() };
+    let no_code = UserChange { end_totp: true, ..UserChange::default() };
     let admin = UserChange { server_role: Some(ServerRole::Admin), ..UserChange::default() };
     let device = callers[1].token().expect("it has a token").id.clone();
     let outcomes = |by: &Caller| {

@@ -85,7 +85,7 @@ fn a_new_password_ends_the_first_run() {
 fn end_admin(team: &Team, way: usize, name: &str) -> Result<()> {
     retry(|| match way % 3 {
         0 => team.remove_user(&operator(), name),
-        1 => change(team, name, UserChange { is_disabled: Some(true), ..UserChange::default() }),
+        1 => change(team, name, UserChange { disabled: Some(true), ..UserChange::default() }),
         _ => {
             let server_role = Some(ServerRole::User);
             change(team, name, UserChange { server_role, ..UserChange::default() })
@@ -145,7 +145,7 @@ fn a_change_of_an_account_ends_its_logins_only() {
     add(&team, "ben", Role::Owner);
     let ann = log_in(&team, "ann").expect("the password is right");
     let ben = log_in(&team, "ben").expect("the password is right");
-    let quota = UserChange { quota_bytes: Some(Some(1)), ..UserChange::default() };
+    let quota = UserChange { quota: Some(Some(1)), ..UserChange::default() };
     let seen = team.records().user("ann").expect("she exists");
     let changed = team.accounts().change(&ben, &seen, quota.clone()).expect("an admin may");
     assert_eq!(changed.record.quota_bytes, Some(1));
@@ -179,7 +179,7 @@ fn a_change_keeps_what_a_later_release_has_stored() {
         head: None,
         news: None,
     }))]);
-    let quota = UserChange { quota_bytes: Some(Some(1)), ..UserChange::default() };
+    let quota = UserChange { quota: Some(Some(1)), ..UserChange::default() };
     change(&team, "ann", quota).expect("the quota is set");
     let changed = stored();
     assert_eq!((&changed["quota_bytes"], &changed["colour"]), (&json!(1), &json!("blue")));
@@ -214,7 +214,7 @@ fn invalid_users_are_refused() {
     let (team, _) = team();
     let add_named = |name: &str, password: &str| {
         let new = user(name, ServerRole::User, Some(Role::Viewer));
-        let new = NewUser { password: password.to_owned(), ..new };
+        let new = NewUser { password: Some(password.to_owned()), ..new };
         team.accounts().add(&operator(), new).and_then(|added| added.commit()).map(drop)
     };
     for name in ["", "a/b", "a b", "a\0", ".", "..", "(operator)", &"x".repeat(65)] {

@@ -101,7 +101,7 @@ fn a_failed_log_in_has_a_reason_if_its_release_recorded_one() {
     team.accounts().note_failed_login("ann", &stranger, WRONG_PASSWORD);
     store.clock.advance(SECOND);
     let ann = team.records().user("ann").expect("the user was added");
-    let change = UserChange { is_disabled: Some(true), ..UserChange::default() };
+    let change = UserChange { disabled: Some(true), ..UserChange::default() };
     team.accounts().change(&operator(), &ann, change).expect("the user is disabled");
     store.clock.advance(SECOND);
     team.accounts().note_failed_login("ann", &stranger, WRONG_PASSWORD);
@@ -170,14 +170,14 @@ fn an_event_names_the_settings_that_it_changes() {
     let secret = "a new password";
     let change = UserChange {
         email: Some(Some("ann@example.com".to_owned())),
-        quota_bytes: Some(None),
+        quota: Some(None),
         password: Some(secret.to_owned()),
         ..UserChange::default()
     };
     store.clock.advance(SECOND);
     team.accounts().change(&operator(), &ann, change).expect("the user is changed");
     store.clock.advance(SECOND);
-    let change = ProjectChange { quota_bytes: Some(Some(1 << 30)), ..ProjectChange::default() };
+    let change = ProjectChange { quota: Some(Some(1 << 30)), ..ProjectChange::default() };
     team.projects().change(&operator(), &project, change).expect("the project is changed");
     let all = events(&team, &AuditFilter::default());
     let settings = |name: &str| all.iter().find(|entry| entry.event == name).map(|entry| &entry.settings[..]);

@@ -53,7 +53,7 @@ fn an_identity_logs_in_the_user_who_linked_it() {
     assert_eq!(refusal(team.logins().link_identity(&ann, &other)), ErrorKind::Denied);
 
     let seen = team.records().user("ann").expect("she exists");
-    let change = UserChange { is_disabled: Some(true), ..UserChange::default() };
+    let change = UserChange { disabled: Some(true), ..UserChange::default() };
     team.accounts().change(&operator(), &seen, change).expect("the account is changed");
     assert_eq!(refusal(team.logins().begin_session_with(&own, true)), ErrorKind::Denied);
     team.remove_user(&operator(), "ann").expect("she is removed");
@@ -82,7 +82,7 @@ fn an_address_links_nothing_again_that_was_unlinked() {
     let ann = log_in(&team, "ann").expect("the password is right");
     let end_access = || {
         let seen = team.records().user("ann").expect("she exists");
-        let change = UserChange { ends_tokens: true, ..UserChange::default() };
+        let change = UserChange { end_tokens: true, ..UserChange::default() };
         team.accounts().change(&operator(), &seen, change).expect("the account is changed");
     };
     end_access();
@@ -118,7 +118,7 @@ fn the_end_of_a_link_ends_its_sessions() {
     team.logins().link_identity(&ann, &own).expect("she sent the password");
     let by_identity = enter(&team, &own, false).expect("it is linked");
     let seen = team.records().user("ann").expect("she exists");
-    let change = UserChange { ends_tokens: true, ..UserChange::default() };
+    let change = UserChange { end_tokens: true, ..UserChange::default() };
     team.accounts().change(&operator(), &seen, change).expect("the account is changed");
     assert!(
         team.callers().is_current(&by_password) && !team.callers().is_current(&by_identity),

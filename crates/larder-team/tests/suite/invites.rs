@@ -5,6 +5,7 @@ use crate::support::{
     users, write,
 };
 use larder_core::{ErrorKind, Result, Role, Timestamp};
+use larder_messages::time::rfc3339;
 use larder_store::catalog::{RecordRange, RecordScan, RecordTable};
 use larder_store::faulty::StoreCall;
 use larder_team::{AuditFilter, Caller, Invite, Member, NewInvite, ProjectAction, SignUp, Team, retry};
@@ -12,7 +13,8 @@ use larder_team::{AuditFilter, Caller, Invite, Member, NewInvite, ProjectAction,
 /// Makes an invitation, and returns its secret.
 #[track_caller]
 fn invite(team: &Team, by: &Caller, project: &str, role: Role, uses: u32) -> String {
-    make(team, by, project, NewInvite { role, expires: None, uses }).expect("the invitation is made")
+    make(team, by, project, NewInvite { role: Some(role), expires: None, uses: Some(uses) })
+        .expect("the invitation is made")
 }
 
 fn make(team: &Team, by: &Caller, project: &str, new: NewInvite) -> Result<String> {
@@ -177,12 +179,12 @@ fn invitations_have_limits() {
     let project = add_project(&team, &ann, "work").id;
     let now = store.clock.now();
     let later = |days: i64| Some(Timestamp(now.0 + days * DAY));
-    let new = NewInvite { role: Role::Viewer, expires: None, uses: 1 };
+    let new = NewInvite { role: Some(Role::Viewer), expires: None, uses: Some(1) };
     for wrong in [
-        NewInvite { uses: 0, ..new.clone() },
-        NewInvite { uses: 1001, ..new.clone() },
-        NewInvite { expires: later(0), ..new.clone() },
-        NewInvite { expires: later(367), ..new.clone() },
+        NewInvite { uses: Some(0), ..new.clone() },
+        NewInvite { uses: Some(1001), ..new.clone() },
+        NewInvite { expires: later(0).map(rfc3339), ..new.clone() },
+        NewInvite { expires: later(367).map(rfc3339), ..new.clone() },
     ] {
         assert_eq!(refusal(make(&team, &ann, &project, wrong.clone())), ErrorKind::Invalid, "{wrong:?}");
     }
@@ -242,7 +244,7 @@ fn invitations_go_with_their_maker_project_and_time() {
     set_role(&team, &ann, &project, "ben", Role::Owner).expect("an owner may");
     let lasting = || {
         let expires = Some(Timestamp(store.clock.now().0 + 300 * DAY));
-        NewInvite { role: Role::Viewer, expires, uses: 1 }
+        NewInvite { role: Some(Role::Viewer), expires: expires.map(rfc3339), uses: Some(1) }
     };
     make(&team, &ben, &project, lasting()).expect("an owner may");
     make(&team, &ann, &project, lasting()).expect("an owner may");

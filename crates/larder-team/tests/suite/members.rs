@@ -289,7 +289,7 @@ fn no_user_pays_for_a_project_without_agreeing() {
     let drive = team.access().enter(&ben, &project, ProjectAction::Write).expect("an owner may").drive;
     write(&drive, "file", 60).expect("the file is stored");
     let quota = |bytes| {
-        let change = UserChange { quota_bytes: Some(Some(bytes)), ..UserChange::default() };
+        let change = UserChange { quota: Some(Some(bytes)), ..UserChange::default() };
         retry(|| team.accounts().change(&operator(), &team.records().user("ben")?, change.clone()))
             .expect("the account is changed");
     };
@@ -314,7 +314,7 @@ fn admins_decide_who_pays() {
     )
     .expect("the file is stored");
     let quota = |bytes| {
-        let change = UserChange { quota_bytes: Some(Some(bytes)), ..UserChange::default() };
+        let change = UserChange { quota: Some(Some(bytes)), ..UserChange::default() };
         retry(|| team.accounts().change(&operator(), &team.records().user("cat")?, change.clone()))
             .expect("the account is changed");
     };

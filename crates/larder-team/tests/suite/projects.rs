@@ -320,7 +320,7 @@ fn invalid_projects_are_refused() {
     for name in [" ", " work", "work ", "a\nb", "a\u{7f}", &"x".repeat(101)] {
         assert_eq!(refusal(team.projects().add(&ann, new_project(name))), ErrorKind::Invalid, "{name:?}");
     }
-    let limited = NewProject { quota_bytes: Some(1), ..new_project("work") };
+    let limited = NewProject { quota: Some(1), ..new_project("work") };
     assert_eq!(refusal(team.projects().add(&ann, limited)), ErrorKind::Denied);
     let reader = Caller { scopes: Scopes::Read, ..ann.clone() };
     let bound = Caller { only: Some(ProjectNumber::HOME), ..ann.clone() };

@@ -9,14 +9,14 @@ use larder_team::{Caller, HOME, ProjectAction, ProjectChange, ProjectHandle, Tea
 
 /// Sets the quota of a user.
 fn limit_user(team: &Team, name: &str, bytes: u64) {
-    let change = UserChange { quota_bytes: Some(Some(bytes)), ..UserChange::default() };
+    let change = UserChange { quota: Some(Some(bytes)), ..UserChange::default() };
     let changed = retry(|| team.accounts().change(&operator(), &team.records().user(name)?, change.clone()));
     changed.expect("the quota is changed");
 }
 
 /// Sets the quota of a project.
 pub fn limit_project(team: &Team, id: &str, bytes: Option<u64>) {
-    let change = ProjectChange { quota_bytes: Some(bytes), ..ProjectChange::default() };
+    let change = ProjectChange { quota: Some(bytes), ..ProjectChange::default() };
     let changed = retry(|| {
         let seen = team.projects().listed(&operator(), id)?.project;
         team.projects().change(&operator(), &seen, change.clone())

@@ -96,7 +96,7 @@ fn an_admin_can_remove_a_lost_second_factor() {
     let (team, store) = team();
     add(&team, "ann", Role::Editor);
     set_up(&team, &store, "ann");
-    let change = UserChange { ends_second_factor: true, ..UserChange::default() };
+    let change = UserChange { end_totp: true, ..UserChange::default() };
     let seen = team.records().user("ann").expect("she exists");
     assert!(seen.record.has_second_factor());
     team.accounts().change(&operator(), &seen, change).expect("the account is changed");

@@ -122,7 +122,7 @@ fn a_session_allows_what_its_user_may_do_now() {
         assert!(caller(&team, strange).is_none(), "{strange}");
     }
     for is_disabled in [true, false] {
-        let change = UserChange { is_disabled: Some(is_disabled), ..UserChange::default() };
+        let change = UserChange { disabled: Some(is_disabled), ..UserChange::default() };
         let seen = team.records().user("ann").expect("she exists");
         team.accounts().change(&operator(), &seen, change).expect("the account is changed");
         assert_eq!(

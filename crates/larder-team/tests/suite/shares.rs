@@ -5,18 +5,25 @@ use crate::support::{
 };
 use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, Door, Drive, WriteTarget};
+use larder_messages::time::rfc3339;
 use larder_store::catalog::{RecordTable, Unlink};
 use larder_store::{Durability, Op};
 use larder_team::{
-    Caller, NewShare, OpenShare, Project, ProjectAction, ServerRole, ShareChange, ShareKind, ShareLink, Team,
+    Caller, NewShare, OpenShare, Project, ProjectAction, ServerRole, ShareKind, ShareLink, ShareUpdate, Team,
     UserChange, retry,
 };
 use std::sync::Arc;
 
 /// Returns a link without limits.
 fn new(path: &str) -> NewShare {
-    let path = DrivePath::parse(path).expect("the path is valid");
-    NewShare { path, kind: ShareKind::Read, expires: None, password: None, downloads: None, files: None }
+    NewShare {
+        path: path.to_owned(),
+        kind: Some(ShareKind::Read),
+        expires: None,
+        password: None,
+        downloads: None,
+        files: None,
+    }
 }
 
 fn make(team: &Team, by: &Caller, project: &str, new: &NewShare) -> Result<(ShareLink, String)> {
@@ -63,19 +70,19 @@ fn a_link_follows_its_file_until_that_is_deleted() {
     let opened = open(&team, &secret).expect("it is there");
     assert_eq!((opened.name.to_string(), opened.node.size_bytes()), ("c".to_owned(), 5));
     let listed = team.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
-    assert_eq!(listed[0].path.as_ref().map(DrivePath::to_string).as_deref(), Some("/c"));
+    assert_eq!(listed[0].path.as_deref(), Some("c"));
 
     drive.remove(&actor, NodeId::ROOT, &named("c").1, Unlink::File).expect("the file is deleted");
     assert_eq!(refusal(open(&team, &secret)), ErrorKind::NotFound);
     let listed = team.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
-    assert!(listed[0].path.is_none() && listed[0].link.id == link.id);
+    assert!(listed[0].path.is_none() && listed[0].id == link.id);
 
     let (_, whole) = make(&team, &ann, &project, &new("")).expect("the link is made");
     assert_eq!(open(&team, &whole).expect("the project opens").name.to_string(), "photos");
     for (path, kind, error) in
         [("none", ShareKind::Read, ErrorKind::NotFound), ("b", ShareKind::Upload, ErrorKind::Invalid)]
     {
-        let new = NewShare { kind, ..new(path) };
+        let new = NewShare { kind: Some(kind), ..new(path) };
         assert_eq!(refusal(make(&team, &ann, &project, &new)), error, "{path}");
     }
 }
@@ -99,7 +106,7 @@ fn a_link_opens_only_what_its_maker_may_share() {
     change(Role::Editor);
     assert!(works());
     let disable = |is_disabled| {
-        let change = UserChange { is_disabled: Some(is_disabled), ..UserChange::default() };
+        let change = UserChange { disabled: Some(is_disabled), ..UserChange::default() };
         let seen = team.records().user("ben").expect("the user exists");
         team.accounts().change(&operator(), &seen, change).expect("the user is changed");
     };
@@ -152,7 +159,7 @@ fn links_end_and_make_room_for_others() {
     let Project { id: project, number, .. } = add_project(&team, &ann, "photos");
     files(&team, &ann, &project);
     let minute = Timestamp(store.clock.now().0 + 60 * SECOND);
-    let short = NewShare { expires: Some(minute), ..new("a") };
+    let short = NewShare { expires: Some(rfc3339(minute)), ..new("a") };
     let (_, secret) = make(&team, &ann, &project, &short).expect("the link is made");
     for _ in 1..1000 {
         make(&team, &ann, &project, &new("a")).expect("the link is made");
@@ -198,7 +205,7 @@ fn a_link_for_uploads_takes_a_limited_number_of_files() {
     let [ann] = users(&team, ["ann"]);
     let project = add_project(&team, &ann, "photos").id;
     let drive = files(&team, &ann, &project);
-    let limited = NewShare { kind: ShareKind::Upload, files: Some(5), ..new("") };
+    let limited = NewShare { kind: Some(ShareKind::Upload), files: Some(5), ..new("") };
     let (link, secret) = make(&team, &ann, &project, &limited).expect("the link is made");
     let is_full = || open(&team, &secret).expect("it is there").is_full;
     assert!(!is_full());
@@ -216,7 +223,7 @@ fn a_link_for_uploads_takes_a_limited_number_of_files() {
     team.shares().remove(&ann, &project, &link.id).expect("the link is removed");
     assert!(number().expect("the record is readable").is_none());
     for (kind, files) in [(ShareKind::Upload, 0), (ShareKind::Read, 5)] {
-        let wrong = NewShare { kind, files: Some(files), ..new("") };
+        let wrong = NewShare { kind: Some(kind), files: Some(files), ..new("") };
         assert_eq!(refusal(make(&team, &ann, &project, &wrong)), ErrorKind::Invalid);
     }
 }
@@ -247,32 +254,32 @@ fn a_maker_changes_a_link_and_reads_it_again() {
     set_role(&team, &ann, &project, "ben", Role::Editor).expect("the member is added");
     let (link, secret) = make(&team, &ben, &project, &new("")).expect("the link is made");
     let secret_for =
-        |by: &Caller| team.shares().find(by, &project, &link.id).expect("the link is there").secret;
-    assert_eq!((secret_for(&ben), secret_for(&ann)), (Some(secret.clone()), None));
+        |by: &Caller| team.shares().find(by, &project, &link.id).expect("the link is there").link;
+    assert_eq!((secret_for(&ben), secret_for(&ann)), (Some(format!("/s/{secret}")), None));
     let own = team.shares().list_own(&ben, None, 10).expect("the links are readable").items;
     assert_eq!((own.len(), own[0].project.as_str(), own[0].is_folder), (1, project.as_str(), true));
     assert!(team.shares().list_own(&ann, None, 10).expect("the links are readable").items.is_empty());
 
     let minute = Timestamp(store.clock.now().0 + 60 * SECOND);
-    let change = |by: &Caller, change: ShareChange| team.shares().change(by, &project, &link.id, &change);
-    let limited = ShareChange {
+    let change = |by: &Caller, change: ShareUpdate| team.shares().change(by, &project, &link.id, &change);
+    let limited = ShareUpdate {
         kind: Some(ShareKind::Both),
-        expires: Some(Some(minute)),
+        expires: Some(Some(rfc3339(minute))),
         password: Some(Some(PASSWORD.to_owned())),
         files: Some(5),
-        ..ShareChange::default()
+        ..ShareUpdate::default()
     };
     change(&ben, limited).expect("the link is changed");
     let changed = team.shares().with_secret(&secret).expect("it still opens");
     assert_eq!((changed.kind, changed.expires, changed.files), (ShareKind::Both, Some(minute), Some(5)));
     assert!(team.shares().is_password(&changed, PASSWORD).expect("the hash is valid"));
-    let wrong = ShareChange { kind: Some(ShareKind::Read), files: Some(5), ..ShareChange::default() };
+    let wrong = ShareUpdate { kind: Some(ShareKind::Read), files: Some(5), ..ShareUpdate::default() };
     assert_eq!(refusal(change(&ben, wrong)), ErrorKind::Invalid);
-    let free = ShareChange {
+    let free = ShareUpdate {
         kind: Some(ShareKind::Read),
         expires: Some(None),
         password: Some(None),
-        ..ShareChange::default()
+        ..ShareUpdate::default()
     };
     change(&ann, free).expect("ann is an owner");
     let changed = team.shares().with_secret(&secret).expect("it still opens");
@@ -286,16 +293,16 @@ fn visits_of_a_link_are_counted_once_a_minute() {
     let project = add_project(&team, &ann, "photos").id;
     files(&team, &ann, &project);
     let (link, _) = make(&team, &ann, &project, &new("a")).expect("the link is made");
-    let visits = || team.shares().find(&ann, &project, &link.id).expect("the link is there").visits;
-    assert!(visits().is_none());
+    let visits = || team.shares().find(&ann, &project, &link.id).expect("the link is there");
+    assert_eq!((visits().opened, visits().last_opened_at), (0, None));
     let access = team.records().access_version();
     for client in ["192.0.2.1", "192.0.2.1", "192.0.2.2"] {
         team.shares().note_visit(&link, client.parse().expect("the address is valid"));
     }
     store.clock.advance(61 * SECOND);
     team.shares().note_visit(&link, "192.0.2.1".parse().expect("the address is valid"));
-    let seen = visits().expect("it was opened");
-    assert_eq!((seen.count, seen.last), (3, store.clock.now()));
+    let seen = visits();
+    assert_eq!((seen.opened, seen.last_opened_at), (3, Some(rfc3339(store.clock.now()))));
     assert_eq!(team.records().access_version(), access, "the cache of permissions stays");
 
     team.shares().remove(&ann, &project, &link.id).expect("the link is removed");
@@ -315,7 +322,7 @@ fn links_with_long_paths_are_listed_in_short_pages() {
     let below =
         |folder, _| drive.make_folder(&actor, folder, name.clone(), 0o755).expect("the folder is created").id;
     let path = drive.path_of((0..300).fold(NodeId::ROOT, below)).expect("the folder has a path");
-    let deep = NewShare { path, ..new("") };
+    let deep = NewShare { path: path.to_text(), ..new("") };
     for _ in 0..3 {
         make(&team, &ann, &project, &deep).expect("the link is made");
     }

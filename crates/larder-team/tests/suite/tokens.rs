@@ -148,7 +148,7 @@ fn a_token_acts_for_its_user_until_it_is_removed() {
     assert_eq!(refusal(team.tokens().make(&known, NewToken::device("x"))), ErrorKind::Denied);
 
     for is_disabled in [true, false] {
-        let change = UserChange { is_disabled: Some(is_disabled), ..UserChange::default() };
+        let change = UserChange { disabled: Some(is_disabled), ..UserChange::default() };
         let seen = team.records().user("ann").expect("she exists");
         team.accounts().change(&operator(), &seen, change).expect("the account is changed");
         assert_eq!(caller().is_some(), !is_disabled);

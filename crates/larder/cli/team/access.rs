@@ -3,13 +3,17 @@
 
 use super::expiry;
 use super::team_server::{RunningServer, TeamServer};
+use crate::cli::progress;
+use crate::clock::tick;
 use crate::control::client::decoded;
+use crate::random::jitter;
 use crate::remote::certificates::trusted;
 use crate::remote::credentials::RegisteredServer;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
+use larder_messages::{CreatedAppPassword, NewAppPassword};
+use larder_remote::transfer::TransferParts;
 use larder_remote::{ApiClient, Credentials};
-use larder_rest::messages::{CreatedAppPassword, NewAppPassword};
 use larder_team::Scopes;
 use serde_json::json;
 
@@ -48,6 +52,11 @@ impl<'a> ProjectAccess<'a> {
             Self::Password(password) => password.connection(),
         }
     }
+}
+
+/// Runs a transfer, and shows its progress.
+pub(super) fn with_progress<T>(transfer: impl FnOnce(TransferParts<'_>) -> T) -> T {
+    progress::show_during(|report| transfer(TransferParts { report, tick, jitter }))
 }
 
 /// An app password for the server on this machine, which is removed with this value.

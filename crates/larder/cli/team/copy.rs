@@ -4,19 +4,18 @@
 
 use super::access::ProjectAccess;
 use super::download::{connections, receive};
-use super::team_server::{ServerOption, TeamServer};
+use super::team_server::{Described, ServerOption, TeamServer};
 use super::upload::{UnfinishedUploads, send};
 use crate::cli::context::CliContext;
 use crate::cli::escape;
 use crate::cli::project_path::{ProjectPath, is_on_this_machine};
-use crate::remote::download::{DownloadOptions, RemoteFile};
-use crate::remote::upload::RemoteFolder;
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Name, Result};
+use larder_messages::{FileEntry, FileType};
 use larder_remote::ApiClient;
+use larder_remote::transfer::{DownloadOptions, RemoteFile, RemoteFolder};
 use larder_team::Scopes;
-use serde::Deserialize;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -46,16 +45,6 @@ pub struct CopyArgs {
 enum Direction {
     ToProject,
     ToThisMachine,
-}
-
-/// An entry of a folder, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct FolderEntry {
-    path: String,
-    name: String,
-    #[serde(rename = "type")]
-    kind: String,
 }
 
 impl CopyArgs {
@@ -171,7 +160,7 @@ impl Download<'_> {
     /// Returns how many entries were left out.
     fn receive(&self, path: &str, to: &Path) -> Result<u64> {
         let list = format!("{}/files-paginated?path={}", self.server.project(self.project)?, encoded(path));
-        let entries: Vec<FolderEntry> = match self.server.list(&list) {
+        let entries: Vec<Described<FileEntry>> = match self.server.list(&list) {
             Err(error) if error.kind() == ErrorKind::NotADirectory => {
                 let connections = connections(self.args.priority);
                 let options = DownloadOptions { to, connections, waits: self.args.wait };
@@ -184,12 +173,12 @@ impl Download<'_> {
         let folder = if to.is_dir() { to.join(name) } else { to.to_owned() };
         std::fs::create_dir_all(&folder).map_err(|e| Error::io(folder.display().to_string(), e))?;
         let mut skipped = 0;
-        for FolderEntry { path, name, kind } in entries {
+        for Described { entry: FileEntry { path, name, kind, .. }, .. } in entries {
             // The server chose the name, which must not lead to another folder.
             Name::new(name.as_bytes())?;
-            skipped += match kind.as_str() {
-                "file" | "folder" => self.receive(&path, &folder)?,
-                _ => left_out(&path),
+            skipped += match kind {
+                FileType::File | FileType::Folder => self.receive(&path, &folder)?,
+                FileType::Symlink | FileType::Special => left_out(&path),
             };
         }
         Ok(skipped)

@@ -1,12 +1,13 @@
 //! `larder device`: lists the devices of a server, or revokes one.
 
 use super::team_server::ServerOption;
-use super::token::{TokenEntry, all_tokens, remove};
+use super::token::{all_tokens, remove};
 use crate::cli::context::CliContext;
 use crate::cli::output::Table;
 use crate::time::local;
 use clap::{Args, Subcommand};
 use larder_core::Result;
+use larder_messages::TokenEntry;
 use larder_team::TokenKind;
 use std::process::ExitCode;
 
@@ -38,7 +39,7 @@ impl DeviceArgs {
         match self.command {
             DeviceCommand::List => {
                 let devices = all_tokens(&server, None, Some(TokenKind::Device))?;
-                context.show(&devices, |devices: Vec<TokenEntry>| listed(&devices))?;
+                context.show_entries(&serde_json::json!(devices), listed)?;
             }
             DeviceCommand::Remove { id } => remove(context, &server, &id)?,
         }

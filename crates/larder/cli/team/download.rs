@@ -1,14 +1,13 @@
 //! Receives a file of a project, without a mount: for `larder copy`, and for `larder download`, the word of
 //! earlier versions.
 
-use super::access::ProjectAccess;
+use super::access::{ProjectAccess, with_progress};
 use super::team_server::ServerOption;
 use crate::cli::context::CliContext;
-use crate::cli::progress;
 use crate::cli::project_path::ProjectPath;
-use crate::remote::download::{DownloadOptions, DownloadedFile, RemoteFile, download};
 use clap::Args;
 use larder_core::Result;
+use larder_remote::transfer::{DownloadOptions, DownloadedFile, RemoteFile, download};
 use larder_team::Scopes;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -64,7 +63,7 @@ pub(super) fn receive(
     options: DownloadOptions<'_>,
 ) -> Result<()> {
     let connect = || access.connection();
-    let downloaded = progress::show_during(|report| download(&connect, from, options, report));
+    let downloaded = with_progress(|parts| download(&connect, from, options, parts));
     let DownloadedFile { path, size_bytes, received_bytes } = downloaded?;
     let path = path.display().to_string();
     let answer = json!({

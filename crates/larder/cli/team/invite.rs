@@ -8,7 +8,7 @@ use crate::time::local;
 use clap::{Args, Subcommand};
 use larder_core::Result;
 use larder_core::percent::encoded;
-use serde::Deserialize;
+use larder_messages::{CreatedInvite, Invite, Membership, NewInvite};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -64,28 +64,6 @@ enum InviteCommand {
     },
 }
 
-/// An invitation, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct InviteEntry {
-    id: String,
-    role: String,
-    by: String,
-    expires: String,
-    uses: u64,
-    /// In the answer to its creation.
-    link: String,
-}
-
-/// A new membership, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Membership {
-    user: String,
-    name: String,
-    role: String,
-}
-
 impl InviteArgs {
     /// Lists or changes the invitations to a project, or accepts one.
     ///
@@ -105,24 +83,23 @@ impl InviteArgs {
         match command {
             InviteCommand::Create { project, role, expires, uses } => {
                 let expires = expiry(expires.as_deref())?;
-                let new = json!({ "role": role.name(), "expires": expires, "uses": uses });
+                let new = json!(NewInvite { role: Some(role.into()), expires, uses: Some(uses) });
                 let mut created = server.ask("POST", &invites(project)?, Some(new))?;
                 let note = server.complete_link(&mut created);
-                context.show(&created, |invite: InviteEntry| created_invite(&invite, note))?;
+                context.show_entry(&created, |invite| created_invite(&invite, note))?;
             }
             InviteCommand::List { project } => {
-                let invites = Value::Array(server.list(&invites(project)?)?);
-                context.show(&invites, |invites: Vec<InviteEntry>| listed(&invites))?;
+                context.show_entries(&Value::Array(server.list(&invites(project)?)?), listed)?;
             }
             InviteCommand::Revoke { project, id } => {
                 server.ask("DELETE", &format!("{}/{}", invites(Some(project))?, encoded(&id)), None)?;
-                context.show(&json!({ "id": id }), |_: Value| format!("Removed {id}\n"))?;
+                context.print(&format!("Removed {id}"), &json!({ "id": id }));
             }
             InviteCommand::Accept { link } => {
                 let path = format!("/api/invites/{}/accept", encoded(parts(&link).1));
                 let joined = server.ask("POST", &path, None)?;
-                context.show(&joined, |Membership { user, name, role }: Membership| {
-                    format!("{user} is now {role} of {name}\n")
+                context.show_entry(&joined, |Membership { user, name, role, .. }| {
+                    format!("{user} is now {} of {name}\n", role.name())
                 })?;
             }
         }
@@ -138,25 +115,25 @@ fn parts(link: &str) -> (Option<&str>, &str) {
     }
 }
 
-fn created_invite(invite: &InviteEntry, note: Option<&str>) -> String {
-    let server = if invite.link.starts_with('/') { "https://HOST:PORT" } else { "" };
+fn created_invite(CreatedInvite { invite, link, .. }: &CreatedInvite, note: Option<&str>) -> String {
+    let server = if link.starts_with('/') { "https://HOST:PORT" } else { "" };
     let mut fields = Fields::default();
-    fields.add("Link", format!("{server}{} (shown only now)", invite.link));
-    fields.add("Role", &invite.role);
-    fields.add("Uses", number(invite.uses));
+    fields.add("Link", format!("{server}{link} (shown only now)"));
+    fields.add("Role", invite.role.name());
+    fields.add("Uses", number(invite.uses.into()));
     fields.add("Expires", local(&invite.expires));
     fields.add("Id", &invite.id);
     fields.add_each("Note", note);
     fields.to_string()
 }
 
-fn listed(invites: &[InviteEntry]) -> String {
+fn listed(invites: &[Invite]) -> String {
     if invites.is_empty() {
         return "No invitations: `larder invite create` makes one\n".to_owned();
     }
     let mut table = Table::new(["Id", "Role", "Uses", "Expires", "Made by"]);
-    for InviteEntry { id, role, by, expires, uses, .. } in invites {
-        table.add([id.clone(), role.clone(), number(*uses), local(expires), by.clone()]);
+    for Invite { id, role, by, expires, uses, .. } in invites {
+        table.add([id.clone(), role.name().into(), number((*uses).into()), local(expires), by.clone()]);
     }
     table.to_string()
 }
@@ -164,6 +141,7 @@ fn listed(invites: &[InviteEntry]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::team::team_server::entry;
 
     #[test]
     fn a_link_names_its_server() {
@@ -178,22 +156,21 @@ mod tests {
 
     #[test]
     fn an_invitation_is_listed_without_its_link() {
-        let created: InviteEntry = serde_json::from_value(json!({
+        let created: CreatedInvite = entry(json!({
             "id": "0123",
             "role": "viewer",
             "by": "anna",
             "expires": "soon",
             "uses": 1000,
             "link": "/invite/SECRET",
-        }))
-        .expect("the invitation is valid");
+        }));
         assert_eq!(
             created_invite(&created, None),
             "Link     https://HOST:PORT/invite/SECRET (shown only now)\nRole     viewer\nUses     1,000\n\
              Expires  soon\nId       0123\n"
         );
         assert_eq!(
-            listed(&[created]),
+            listed(&[created.invite]),
             "Id    Role    Uses   Expires  Made by\n0123  viewer  1,000  soon     anna\n"
         );
     }

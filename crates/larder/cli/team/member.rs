@@ -8,8 +8,8 @@ use crate::cli::output::Table;
 use crate::time::local;
 use clap::{Args, Subcommand};
 use larder_core::percent::encoded;
-use larder_core::{Error, Result};
-use serde::Deserialize;
+use larder_core::{Error, Result, Role};
+use larder_messages::{Member, MemberChange, NewMember};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -65,15 +65,6 @@ pub enum MemberCommand {
     },
 }
 
-/// A member, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct MemberEntry {
-    user: String,
-    role: String,
-    joined: String,
-}
-
 impl MemberArgs {
     /// Lists or changes the members of a project.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
@@ -88,39 +79,38 @@ impl MemberCommand {
             |project: &str| -> Result<String> { Ok(format!("{}/members", server.project(project)?)) };
         match self {
             MemberCommand::Add { project, user, role } => {
-                let new = json!({ "user": user, "role": role.name() });
+                let new = json!(NewMember { user: user.clone(), role: role.into() });
                 let added = server.ask("POST", &members(&project)?, Some(new))?;
                 context.show(&added, |_: Value| format!("Added {user} to {project}\n"))?;
             }
             MemberCommand::List { project } => {
-                let members = Value::Array(server.list(&members(&project)?)?);
-                context.show(&members, |members: Vec<MemberEntry>| listed(&members))?;
+                context.show_entries(&Value::Array(server.list(&members(&project)?)?), listed)?;
             }
             MemberCommand::Change { project, user, role } => {
                 let path = format!("{}/{}", members(&project)?, encoded(&user));
-                let changed = server.ask("PATCH", &path, Some(json!({ "role": role.name() })))?;
+                let role = Role::from(role);
+                let changed = server.ask("PATCH", &path, Some(json!(MemberChange { role })))?;
                 context.show(&changed, |_: Value| format!("{user} is now {} of {project}\n", role.name()))?;
             }
             MemberCommand::Remove { project, user } => {
                 let members = members(&project)?;
                 // The call also succeeds for others, so that programs can repeat it.
-                let all: Vec<MemberEntry> = server.list(&members)?;
+                let all: Vec<Member> = server.list(&members)?;
                 if !all.iter().any(|member| member.user == user) {
                     return Err(Error::not_found(format!("{user} is not a member of {project}")));
                 }
                 server.ask("DELETE", &format!("{members}/{}", encoded(&user)), None)?;
-                context
-                    .show(&json!({ "user": user }), |_: Value| format!("Removed {user} from {project}\n"))?;
+                context.print(&format!("Removed {user} from {project}"), &json!({ "user": user }));
             }
         }
         Ok(ExitCode::SUCCESS)
     }
 }
 
-fn listed(members: &[MemberEntry]) -> String {
+fn listed(members: &[Member]) -> String {
     let mut table = Table::new(["User", "Role", "Joined"]);
-    for MemberEntry { user, role, joined } in members {
-        table.add([user.clone(), role.clone(), local(joined)]);
+    for Member { user, role, joined } in members {
+        table.add([user.clone(), role.name().into(), local(joined)]);
     }
     table.to_string()
 }

@@ -25,7 +25,7 @@ pub mod user;
 use crate::cli::output::{number, size};
 use crate::time;
 use clap::ValueEnum;
-use larder_core::Result;
+use larder_core::{Result, Role};
 use larder_drive::Clock;
 use larder_policy::parse_size;
 
@@ -40,13 +40,12 @@ pub enum RoleArg {
     Viewer,
 }
 
-impl RoleArg {
-    /// Returns the name in the REST API.
-    fn name(self) -> &'static str {
-        match self {
-            RoleArg::Owner => "owner",
-            RoleArg::Editor => "editor",
-            RoleArg::Viewer => "viewer",
+impl From<RoleArg> for Role {
+    fn from(role: RoleArg) -> Self {
+        match role {
+            RoleArg::Owner => Role::Owner,
+            RoleArg::Editor => Role::Editor,
+            RoleArg::Viewer => Role::Viewer,
         }
     }
 }
@@ -66,6 +65,16 @@ fn size_or_none(text: &str) -> Result<Option<u64>> {
 fn expiry(text: Option<&str>) -> Result<Option<String>> {
     let end = text.map(|text| time::parse_end(text, Clock::system().now())).transpose()?;
     Ok(end.map(time::rfc3339))
+}
+
+/// Formats a role, which someone may lack.
+fn role(role: Option<Role>) -> String {
+    role.map_or("-", Role::name).to_owned()
+}
+
+/// Formats when something ends.
+fn end(expires: Option<&str>) -> String {
+    expires.map_or_else(|| "never".to_owned(), time::local)
 }
 
 /// Formats a quota.

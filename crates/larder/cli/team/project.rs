@@ -1,15 +1,15 @@
 //! `larder project`: manages the projects of a server, each with its own files and members.
 
 use super::member::MemberCommand;
-use super::team_server::{ServerOption, TeamServer};
+use super::team_server::ServerOption;
 use super::{quota, size_or_none};
 use crate::cli::context::CliContext;
 use crate::cli::output::{self, Table};
 use crate::time::local;
 use clap::{Args, Subcommand};
 use larder_core::{Error, Result};
+use larder_messages::{DeletedProject, NewOwner, NewProject, Project, ProjectChange};
 use larder_team::HOME;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -83,26 +83,6 @@ enum ProjectCommand {
     Member(MemberCommand),
 }
 
-/// A project, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ProjectEntry {
-    id: String,
-    name: String,
-    role: Option<String>,
-    payer: Option<String>,
-    quota: Option<u64>,
-    used: u64,
-    members: u64,
-    history_purged_at: Option<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct DeletionAnswer {
-    purged_at: String,
-}
-
 impl ProjectArgs {
     /// Lists or changes the projects.
     ///
@@ -110,51 +90,44 @@ impl ProjectArgs {
     /// `Invalid` for a size that cannot be parsed; errors of the calls.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = self.server.find(context)?;
-        let shown = match self.command {
+        match self.command {
             ProjectCommand::Add { name, owner, quota, keep_days } => {
                 let quota = quota.as_deref().map(size_or_none).transpose()?.flatten();
                 // Only admins set it.
                 let server = if quota.is_some() { server.with_password() } else { server };
-                let new = json!({ "name": name, "quota": quota, "history_days": keep_days });
-                server.on_behalf_of(owner)?.ask("POST", "/api/projects", Some(new))?
+                let new = json!(NewProject { name, quota, history_days: keep_days });
+                let added = server.on_behalf_of(owner)?.ask("POST", "/api/projects", Some(new))?;
+                context.show_entry(&added, |project| listed(&[project]))?;
             }
             ProjectCommand::List { deleted } => {
-                let query = if deleted { "?deleted=true" } else { "" };
-                let projects = Value::Array(server.list(&format!("/api/projects{query}"))?);
-                context.show(&projects, |projects: Vec<ProjectEntry>| listed(&projects))?;
-                return Ok(ExitCode::SUCCESS);
+                let path = if deleted { "/api/projects?deleted=true" } else { "/api/projects" };
+                context.show_entries(&Value::Array(server.list(path)?), listed)?;
             }
             ProjectCommand::Change { project, name, quota, keep_days } => {
-                let mut change = json!({});
-                if let Some(name) = name {
-                    change["name"] = json!(name);
-                }
-                if let Some(quota) = quota {
-                    change["quota"] = json!(size_or_none(&quota)?);
-                }
-                if let Some(days) = keep_days {
-                    change["history_days"] = json!(days_or_none(&days)?);
-                }
-                let answer = server.ask("PATCH", &server.project(&project)?, Some(change))?;
-                context.show(&answer, changed)?;
-                return Ok(ExitCode::SUCCESS);
+                let quota = quota.as_deref().map(size_or_none).transpose()?;
+                let history_days = keep_days.as_deref().map(days_or_none).transpose()?;
+                let change = json!(ProjectChange { name, quota, history_days, if_version: None });
+                context
+                    .show_entry(&server.ask("PATCH", &server.project(&project)?, Some(change))?, changed)?;
             }
             ProjectCommand::Transfer { project, user } => {
                 let path = format!("{}/owner", server.project(&project)?);
-                let answer = server.ask("POST", &path, Some(json!({ "user": user })))?;
-                context.show(&answer, |project: ProjectEntry| transferred(project, &user))?;
-                return Ok(ExitCode::SUCCESS);
+                let answer = server.ask("POST", &path, Some(json!(NewOwner { user: user.clone() })))?;
+                context.show_entry(&answer, |project| transferred(project, &user))?;
             }
             ProjectCommand::Remove { project } => {
-                remove(context, &server, &project)?;
-                return Ok(ExitCode::SUCCESS);
+                let deleted = server.ask("DELETE", &server.project(&project)?, None)?;
+                context.show_entry(&deleted, |DeletedProject { purged_at }| {
+                    let until = local(&purged_at);
+                    format!("Deleted {project}\nUntil {until}, `larder project restore` brings it back\n")
+                })?;
             }
             ProjectCommand::Restore { project } => {
-                server.ask("POST", &format!("{}/restore", server.project(&project)?), None)?
+                let restored = server.ask("POST", &format!("{}/restore", server.project(&project)?), None)?;
+                context.show_entry(&restored, |project| listed(&[project]))?;
             }
             ProjectCommand::Member(command) => return command.run(context, &server),
-        };
-        context.show(&shown, |project: ProjectEntry| listed(&[project]))?;
+        }
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -172,36 +145,28 @@ fn days_or_none(text: &str) -> Result<Option<u32>> {
         .map_err(|_| Error::invalid(format!("invalid number of days {text:?}: expected 90, or {HOME}")))
 }
 
-fn remove(context: &CliContext, server: &TeamServer, project: &str) -> Result<()> {
-    let deleted = server.ask("DELETE", &server.project(project)?, None)?;
-    context.show(&deleted, |DeletionAnswer { purged_at }: DeletionAnswer| {
-        format!("Deleted {project}\nUntil {}, `larder project restore` brings it back\n", local(&purged_at))
-    })
-}
-
-fn changed(project: ProjectEntry) -> String {
+fn changed(project: Project) -> String {
     let until = project.history_purged_at.as_deref().map(local);
     let note =
         until.map(|until| format!("Older history is kept until {until}, so that this can be undone\n"));
     format!("{}{}", listed(&[project]), note.unwrap_or_default())
 }
 
-fn transferred(project: ProjectEntry, user: &str) -> String {
+fn transferred(project: Project, user: &str) -> String {
     let is_offered = project.payer.as_deref() != Some(user);
     let note = is_offered.then(|| format!("{user} can take it over with the same command\n"));
     format!("{}{}", listed(&[project]), note.unwrap_or_default())
 }
 
-fn listed(projects: &[ProjectEntry]) -> String {
+fn listed(projects: &[Project]) -> String {
     if projects.is_empty() {
         return "No projects\n".to_owned();
     }
     let mut table = Table::new(["Name", "Role", "Members", "Used", "Quota", "Paid by", "Id"]);
-    for ProjectEntry { id, name, role, payer, quota: quota_bytes, used, members, .. } in projects {
-        let [role, payer] = [role, payer].map(|text| text.clone().unwrap_or_else(|| "-".to_owned()));
-        let members = output::number(*members);
-        let quota = quota(*quota_bytes);
-        table.add([name.clone(), role, members, output::size(*used), quota, payer, id.clone()]);
+    for Project { id, name, role, payer, quota: quota_bytes, used, members, .. } in projects {
+        let payer = payer.clone().unwrap_or_else(|| "-".to_owned());
+        let [members, used] = [output::number(*members), output::size(*used)];
+        table.add([name.clone(), super::role(*role), members, used, quota(*quota_bytes), payer, id.clone()]);
     }
     table.to_string()
 }
@@ -209,6 +174,7 @@ fn listed(projects: &[ProjectEntry]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::team::team_server::entry;
 
     #[test]
     fn projects_are_listed_with_their_size() {
@@ -221,9 +187,9 @@ mod tests {
             "used": 1536,
             "members": 2,
         });
-        let project: ProjectEntry = serde_json::from_value(project).expect("the project is valid");
+        let project: Project = entry(project);
         assert_eq!(
-            listed(&[project, ProjectEntry { name: "home".into(), ..ProjectEntry::default() }]),
+            listed(&[project, Project { name: "home".into(), ..Project::default() }]),
             "Name    Role   Members  Used     Quota  Paid by  Id\n\
              photos  owner  2        1.5 KiB  -      anna     p1\n\
              home    -      0        0 B      -      -\n"
@@ -241,7 +207,7 @@ mod tests {
     #[test]
     fn an_offered_project_says_how_to_take_it_over() {
         let paid_by = |payer: &str| {
-            transferred(ProjectEntry { payer: Some(payer.to_owned()), ..ProjectEntry::default() }, "anna")
+            transferred(Project { payer: Some(payer.to_owned()), ..Project::default() }, "anna")
         };
         assert!(paid_by("ben").ends_with("\nanna can take it over with the same command\n"));
         assert_eq!(paid_by("anna").lines().count(), 2);
@@ -250,7 +216,7 @@ mod tests {
     #[test]
     fn a_shorter_history_says_until_when_it_can_be_undone() {
         let shorter = |at: Option<&str>| {
-            changed(ProjectEntry { history_purged_at: at.map(str::to_owned), ..ProjectEntry::default() })
+            changed(Project { history_purged_at: at.map(str::to_owned), ..Project::default() })
         };
         let note = "Older history is kept until then, so that this can be undone\n";
         assert_eq!(shorter(Some("then")), format!("{}{note}", shorter(None)));

@@ -1,6 +1,6 @@
 //! `larder search`: finds files and folders of a project by a part of their name.
 
-use super::team_server::ServerOption;
+use super::team_server::{Described, ServerOption};
 use crate::cli::context::CliContext;
 use crate::cli::output::{Table, size};
 use crate::cli::project_path::ProjectPath;
@@ -8,7 +8,7 @@ use crate::time::local;
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
-use serde::Deserialize;
+use larder_messages::{FileEntry, FileType};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -27,25 +27,6 @@ pub struct SearchArgs {
     limit: usize,
 }
 
-/// What was found.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct FoundFiles {
-    files: Vec<FoundFile>,
-    more: bool,
-}
-
-/// A file or folder, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct FoundFile {
-    path: String,
-    #[serde(rename = "type")]
-    kind: String,
-    size: u64,
-    modified_at: String,
-}
-
 impl SearchArgs {
     /// Lists the files and folders.
     ///
@@ -60,27 +41,27 @@ impl SearchArgs {
         let place = ProjectPath::parse(&project)?;
         let server = server.find_for(context, &place)?;
         let path = format!("{}/search?q={}", server.project(&place.project)?, encoded(&text));
-        let mut files: Vec<Value> = server.list_up_to(&path, limit.saturating_add(1))?;
+        let mut files: Vec<Described<FileEntry>> = server.list_up_to(&path, limit.saturating_add(1))?;
         let has_more = files.len() > limit;
         files.truncate(limit);
         let found = json!({ "files": files, "more": has_more });
-        context.show(&found, |found: FoundFiles| listed(&found))?;
+        context.show(&found, |_: Value| listed(&files, has_more))?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-fn listed(found: &FoundFiles) -> String {
-    if found.files.is_empty() {
+fn listed(files: &[Described<FileEntry>], has_more: bool) -> String {
+    if files.is_empty() {
         return "No file or folder has such a name\n".to_owned();
     }
     let mut table = Table::new(["Path", "Size", "Changed"]);
-    for FoundFile { path, kind, size: size_bytes, modified_at } in &found.files {
-        let is_folder = kind == "folder";
+    for FileEntry { path, kind, size: size_bytes, modified_at, .. } in files.iter().map(|file| &file.entry) {
+        let is_folder = *kind == FileType::Folder;
         let path = if is_folder { format!("{path}/") } else { path.clone() };
         let size = if is_folder { "-".to_owned() } else { size(*size_bytes) };
         table.add([path, size, local(modified_at)]);
     }
-    let more = if found.more { "\nThere are more: --limit N lists up to N\n" } else { "" };
+    let more = if has_more { "\nThere are more: --limit N lists up to N\n" } else { "" };
     format!("{table}{more}")
 }
 
@@ -98,21 +79,18 @@ mod tests {
 
     #[test]
     fn files_are_listed_with_their_paths() {
-        let found = json!({
-            "files": [
-                { "path": "Photos", "type": "folder", "size": 0, "modified_at": "now" },
-                { "path": "Photos/a\u{1b}.jpg", "type": "file", "size": 5, "modified_at": "then" },
-            ],
-            "more": true,
-        });
-        let found: FoundFiles = serde_json::from_value(found).expect("the list is valid");
+        let found = json!([
+            { "path": "Photos", "type": "folder", "size": 0, "modified_at": "now" },
+            { "path": "Photos/a\u{1b}.jpg", "type": "file", "size": 5, "modified_at": "then" },
+        ]);
+        let found: Vec<Described<FileEntry>> = serde_json::from_value(found).expect("the list is valid");
         assert_eq!(
-            listed(&found),
+            listed(&found, true),
             "Path              Size  Changed\n\
              Photos/           -     now\n\
              Photos/a\\x1b.jpg  5 B   then\n\n\
              There are more: --limit N lists up to N\n"
         );
-        assert_eq!(listed(&FoundFiles::default()), "No file or folder has such a name\n");
+        assert_eq!(listed(&[], false), "No file or folder has such a name\n");
     }
 }

@@ -1,16 +1,15 @@
 //! `larder share`: gives a file or a folder of a project to people without an account, by a link.
 
-use super::expiry;
-use super::team_server::{ServerOption, TeamServer};
+use super::team_server::{Described, ServerOption, TeamServer};
+use super::{end, expiry};
 use crate::cli::context::CliContext;
 use crate::cli::output::{Fields, Table, count};
 use crate::cli::project_path::ProjectPath;
-use crate::time::local;
 use clap::{Args, Subcommand};
 use larder_core::Result;
 use larder_core::percent::encoded;
+use larder_messages::{NewShare, Share, ShareKind};
 use larder_team::generated_password;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -27,7 +26,7 @@ pub struct ShareArgs {
 #[derive(Subcommand, Debug)]
 enum ShareCommand {
     /// Make a link to a file or folder
-    Create(NewShare),
+    Create(CreateArgs),
     /// List the links of a project
     List {
         /// Name or id of the project [default: the only one]
@@ -44,7 +43,7 @@ enum ShareCommand {
 
 /// Arguments of `larder share create`.
 #[derive(Args, Debug)]
-struct NewShare {
+struct CreateArgs {
     /// File or folder, in a mount or in a project, such as photos/2024
     path: String,
     /// Let people add files to the folder, but see nothing in it
@@ -70,24 +69,6 @@ struct NewShare {
     files: Option<u64>,
 }
 
-/// A share link, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ShareEntry {
-    id: String,
-    kind: String,
-    path: Option<String>,
-    by: String,
-    expires: Option<String>,
-    password: bool,
-    downloads: Option<u64>,
-    files: Option<u64>,
-    /// Null for a link of another user.
-    link: Option<String>,
-    /// The password, if this command has generated it.
-    generated_password: Option<String>,
-}
-
 impl ShareArgs {
     /// Makes, lists or removes share links.
     ///
@@ -95,7 +76,7 @@ impl ShareArgs {
     /// `Invalid` for a time that cannot be parsed; errors of the calls, and from reading the password.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let place = match &self.command {
-            ShareCommand::Create(NewShare { path: place, .. })
+            ShareCommand::Create(CreateArgs { path: place, .. })
             | ShareCommand::Revoke { project: place, .. } => Some(place),
             ShareCommand::List { project } => project.as_ref(),
         };
@@ -113,22 +94,23 @@ impl ShareArgs {
             ShareCommand::Create(new) => {
                 let mut created = new.create(&server, &shares, &path)?;
                 let note = server.complete_link(&mut created);
-                context.show(&created, |share: ShareEntry| created_share(&share, note))?;
+                context.show(&created, |share: Described<Share>| {
+                    created_share(&share.entry, share.added("generated_password"), note)
+                })?;
             }
             ShareCommand::List { .. } => {
-                let shares = Value::Array(server.list(&shares)?);
-                context.show(&shares, |shares: Vec<ShareEntry>| listed(&shares))?;
+                context.show_entries(&Value::Array(server.list(&shares)?), listed)?;
             }
             ShareCommand::Revoke { id, .. } => {
                 server.ask("DELETE", &format!("{shares}/{}", encoded(&id)), None)?;
-                context.show(&json!({ "id": id }), |_: Value| format!("Removed {id}\n"))?;
+                context.print(&format!("Removed {id}"), &json!({ "id": id }));
             }
         }
         Ok(ExitCode::SUCCESS)
     }
 }
 
-impl NewShare {
+impl CreateArgs {
     /// Makes a link to `path` with a call to `shares`.
     fn create(self, server: &TeamServer, shares: &str, path: &str) -> Result<Value> {
         let Self { upload, both, expires, password, password_stdin, downloads, files, .. } = self;
@@ -136,18 +118,12 @@ impl NewShare {
         let generated = password.then(|| generated_password(crate::random::fill));
         let password = if password_stdin { Some(server.new_password()?) } else { generated.clone() };
         let kind = match (upload, both) {
-            (true, _) => "upload",
-            (_, true) => "both",
-            _ => "read",
+            (true, _) => ShareKind::Upload,
+            (_, true) => ShareKind::Both,
+            _ => ShareKind::Read,
         };
-        let new = json!({
-            "path": path,
-            "kind": kind,
-            "expires": expires,
-            "password": password,
-            "downloads": downloads,
-            "files": files,
-        });
+        let new =
+            json!(NewShare { path: path.to_owned(), kind: Some(kind), expires, password, downloads, files });
         let mut created = server.ask("POST", shares, Some(new))?;
         if let Some(password) = generated {
             created["generated_password"] = json!(password);
@@ -156,60 +132,64 @@ impl NewShare {
     }
 }
 
-fn created_share(share: &ShareEntry, note: Option<&str>) -> String {
+fn created_share(share: &Share, generated: Option<&str>, note: Option<&str>) -> String {
     let link = share.link.as_deref().unwrap_or_default();
     let server = if link.starts_with('/') { "https://HOST:PORT" } else { "" };
     let mut fields = Fields::default();
     fields.add("Link", format!("{server}{link}"));
-    if let Some(password) = &share.generated_password {
+    if let Some(password) = generated {
         fields.add("Password", format!("{password} (shown only now)"));
     }
     fields.add("Opens", path(share));
     fields.add("Allows", abilities(share));
-    fields.add("Expires", end(share));
+    fields.add("Expires", end(share.expires.as_deref()));
     fields.add("Id", &share.id);
     fields.add_each("Note", note);
     fields.to_string()
 }
 
-fn listed(shares: &[ShareEntry]) -> String {
+fn listed(shares: &[Share]) -> String {
     if shares.is_empty() {
         return "No share links: `larder share create` makes one\n".to_owned();
     }
     let mut table = Table::new(["Id", "Opens", "Allows", "Password", "Expires", "Made by"]);
     for share in shares {
         let password = if share.password { "yes" } else { "no" };
-        let ShareEntry { id, by, .. } = share;
-        table.add([id.clone(), path(share), abilities(share), password.into(), end(share), by.clone()]);
+        let Share { id, by, .. } = share;
+        table.add([
+            id.clone(),
+            path(share),
+            abilities(share),
+            password.into(),
+            end(share.expires.as_deref()),
+            by.clone(),
+        ]);
     }
     table.to_string()
 }
 
-fn path(share: &ShareEntry) -> String {
+fn path(share: &Share) -> String {
     share.path.as_ref().map_or_else(|| "(deleted)".to_owned(), |path| format!("/{path}"))
 }
 
-fn abilities(share: &ShareEntry) -> String {
+fn abilities(share: &Share) -> String {
     let downloads =
         share.downloads.map_or_else(|| "downloads".to_owned(), |left| count(left, "more download"));
     match share.files.map(|files| format!("up to {}", count(files, "upload"))) {
-        Some(uploads) if share.kind == "both" => format!("{downloads}, {uploads}"),
+        Some(uploads) if share.kind == ShareKind::Both => format!("{downloads}, {uploads}"),
         Some(uploads) => uploads,
         None => downloads,
     }
 }
 
-fn end(share: &ShareEntry) -> String {
-    share.expires.as_deref().map_or_else(|| "never".to_owned(), local)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::team::team_server::entry;
 
     #[test]
     fn a_share_link_is_listed_without_its_secret() {
-        let created: ShareEntry = serde_json::from_value(json!({
+        let created: Share = entry(json!({
             "id": "0123",
             "path": "a\u{1b}b",
             "by": "anna",
@@ -217,16 +197,14 @@ mod tests {
             "password": true,
             "downloads": 1000,
             "link": "/s/SECRET",
-            "generated_password": "hidden",
-        }))
-        .expect("the share link is valid");
+        }));
         assert_eq!(
-            created_share(&created, Some("a")),
+            created_share(&created, Some("hidden"), Some("a")),
             "Link      https://HOST:PORT/s/SECRET\nPassword  hidden (shown only now)\n\
              Opens     /a\\x1bb\nAllows    1,000 more downloads\nExpires   never\nId        0123\n\
              Note      a\n"
         );
-        let upload = ShareEntry { files: Some(2000), expires: Some("soon".into()), ..ShareEntry::default() };
+        let upload = Share { files: Some(2000), expires: Some("soon".into()), ..Share::default() };
         assert_eq!(
             listed(&[created, upload]),
             "Id    Opens      Allows                Password  Expires  Made by\n\

@@ -14,13 +14,13 @@ use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result};
 use larder_http::proxy::public_url::{is_this_machine, note_on_name};
+use larder_messages::{ListPage, Project};
 use larder_remote::Session;
-use larder_rest::messages::{ListPage, Project};
 use larder_rest::{LogIn, RestCall};
 use larder_team::ADMIN;
 use serde::de::{DeserializeOwned, Error as _};
-use serde::{Deserialize, Deserializer};
-use serde_json::{Map, Value};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
 use std::cell::{Cell, OnceCell};
 
 /// Entries that one call lists.
@@ -61,19 +61,31 @@ pub struct RunningServer {
     pub fingerprint: Option<String>,
 }
 
-/// An entry of a list.
-pub struct ListEntry<T> {
+/// An object of the REST API, as a server has described it. Fields that an earlier server lacks have their
+/// defaults.
+#[derive(Serialize)]
+#[serde(transparent)]
+pub struct Described<T> {
     /// What this program acts on.
+    #[serde(skip)]
     pub entry: T,
-    /// All fields, which `--json` prints. A later release may have more of them.
+    /// All fields, which `--json` prints. A later release may have more of them, and commands add some.
     pub fields: Map<String, Value>,
 }
 
-impl<'de, T: DeserializeOwned> Deserialize<'de> for ListEntry<T> {
+impl<'de, T: Default + Serialize + DeserializeOwned> Deserialize<'de> for Described<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let fields: Map<String, Value> = Map::deserialize(from)?;
-        let entry = T::deserialize(&fields).map_err(D::Error::custom)?;
-        Ok(Self { entry, fields })
+        let mut filled = Map::deserialize(json!(T::default())).map_err(D::Error::custom)?;
+        filled.extend(fields.clone());
+        Ok(Self { entry: T::deserialize(&filled).map_err(D::Error::custom)?, fields })
+    }
+}
+
+impl<T> Described<T> {
+    /// Returns a text that the command has added.
+    pub fn added(&self, name: &str) -> Option<&str> {
+        self.fields.get(name)?.as_str()
     }
 }
 
@@ -92,6 +104,26 @@ fn note_on(link: &str) -> Option<&'static str> {
     let note = "the link opens on this machine only: for others, the server needs --listen or --public-url";
     let address: http::Uri = link.parse().ok()?;
     if is_this_machine(address.host()?) { Some(note) } else { note_on_name(link) }
+}
+
+impl CliContext {
+    /// Prints an object of the REST API: as JSON, or as the text that `text` makes of it.
+    pub fn show_entry<T>(&self, answer: &Value, text: impl FnOnce(T) -> String) -> Result<()>
+    where
+        T: Default + Serialize + DeserializeOwned,
+    {
+        self.show(answer, |one: Described<T>| text(one.entry))
+    }
+
+    /// Does the same for a list.
+    pub fn show_entries<T>(&self, answer: &Value, text: fn(&[T]) -> String) -> Result<()>
+    where
+        T: Default + Serialize + DeserializeOwned,
+    {
+        self.show(answer, |all: Vec<Described<T>>| {
+            text(&Vec::from_iter(all.into_iter().map(|one| one.entry)))
+        })
+    }
 }
 
 impl ServerOption {
@@ -368,6 +400,12 @@ impl TeamServer {
             found => found.map(|_| project.to_owned()),
         }
     }
+}
+
+/// Reads an object as commands do.
+#[cfg(test)]
+pub fn entry<T: Default + Serialize + DeserializeOwned>(answer: Value) -> T {
+    client::decoded::<Described<T>>(&answer).expect("the answer is valid").entry
 }
 
 #[cfg(test)]

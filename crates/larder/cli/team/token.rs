@@ -1,17 +1,17 @@
 //! `larder access`: manages what logs in without the password of a user: devices, and app passwords, with
 //! which programs log in.
 
-use super::expiry;
-use super::team_server::{ListEntry, ServerOption, TeamServer};
+use super::team_server::{Described, ServerOption, TeamServer};
+use super::{end, expiry};
 use crate::cli::context::CliContext;
 use crate::cli::output::{Fields, Table};
 use crate::time::local;
 use clap::{Args, Subcommand, ValueEnum};
 use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_rest::messages;
+use larder_messages::words::word;
+use larder_messages::{CreatedAppPassword, NewAppPassword, Scopes, TokenChange, TokenEntry, TokenUse};
 use larder_team::TokenKind;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -83,41 +83,6 @@ enum ScopeArg {
     Admin,
 }
 
-impl ScopeArg {
-    /// Returns the name in the REST API.
-    fn name(self) -> &'static str {
-        match self {
-            ScopeArg::Read => "read",
-            ScopeArg::Write => "write",
-            ScopeArg::Admin => "admin",
-        }
-    }
-}
-
-/// A device or an app password, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct TokenEntry {
-    pub(super) id: String,
-    pub(super) name: String,
-    pub(super) user: String,
-    kind: String,
-    scopes: String,
-    pub(super) made: String,
-    expires: Option<String>,
-    last_used: Option<TokenUse>,
-    /// The password, in the answer to its creation.
-    token: String,
-}
-
-/// The last use of a device or an app password.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct TokenUse {
-    time: String,
-    address: Option<String>,
-}
-
 impl AccessArgs {
     /// Lists or changes what can log in without the password of a user.
     ///
@@ -127,21 +92,22 @@ impl AccessArgs {
         let server = self.server.find(context)?;
         match self.command {
             AccessCommand::Create { name, user, scope, project, expires } => {
-                let new = json!({
-                    "name": name,
-                    "scopes": scope.name(),
-                    "project": project,
-                    "expires": expiry(expires.as_deref())?,
-                });
+                let scopes = match scope {
+                    ScopeArg::Read => Scopes::Read,
+                    ScopeArg::Write => Scopes::Write,
+                    ScopeArg::Admin => Scopes::Admin,
+                };
+                let new =
+                    json!(NewAppPassword { name, scopes, project, expires: expiry(expires.as_deref())? });
                 let created = server.on_behalf_of(user)?.ask("POST", "/api/tokens", Some(new))?;
-                context.show(&created, |token: TokenEntry| created_token(&token))?;
+                context.show_entry(&created, |token| created_token(&token))?;
             }
             AccessCommand::List { user } => {
                 let tokens = all_tokens(&server, user.as_deref(), None)?;
-                context.show(&tokens, |tokens: Vec<TokenEntry>| listed(&tokens))?;
+                context.show_entries(&json!(tokens), listed)?;
             }
             AccessCommand::Rename { id, name } => {
-                let renamed = server.ask("PATCH", &path(&id), Some(json!({ "name": name })))?;
+                let renamed = server.ask("PATCH", &path(&id), Some(json!(TokenChange { name })))?;
                 context.show(&renamed, |_: Value| format!("Renamed {id}\n"))?;
             }
             AccessCommand::Remove { id } => remove(context, &server, &id)?,
@@ -156,12 +122,16 @@ fn path(id: &str) -> String {
 
 /// Returns the devices and app passwords of `user`, or all that the caller may see, the oldest first;
 /// only those of one `kind` if it is given.
-pub(super) fn all_tokens(server: &TeamServer, user: Option<&str>, kind: Option<TokenKind>) -> Result<Value> {
+pub(super) fn all_tokens(
+    server: &TeamServer,
+    user: Option<&str>,
+    kind: Option<TokenKind>,
+) -> Result<Vec<Described<TokenEntry>>> {
     let query = user.map(|user| format!("?user={}", encoded(user))).unwrap_or_default();
-    let mut tokens: Vec<ListEntry<messages::TokenEntry>> = server.list(&format!("/api/tokens{query}"))?;
+    let mut tokens: Vec<Described<TokenEntry>> = server.list(&format!("/api/tokens{query}"))?;
     tokens.retain(|token| kind.is_none_or(|kind| kind == token.entry.kind));
     tokens.sort_by_cached_key(|token| token.entry.made.parse::<jiff::Timestamp>().ok());
-    Ok(tokens.into_iter().map(|token| token.fields).collect())
+    Ok(tokens)
 }
 
 /// Removes a device or an app password.
@@ -170,13 +140,13 @@ pub(super) fn remove(context: &CliContext, server: &TeamServer, id: &str) -> Res
     context.show(&json!({ "id": id }), |_: Value| format!("Removed {id}\n"))
 }
 
-fn created_token(created: &TokenEntry) -> String {
+fn created_token(CreatedAppPassword { entry, token }: &CreatedAppPassword) -> String {
     let mut fields = Fields::default();
-    fields.add("User", &created.user);
-    fields.add("Password", format!("{} (shown only now)", created.token));
-    fields.add("Scope", &created.scopes);
-    fields.add("Expires", end(created));
-    fields.add("Id", &created.id);
+    fields.add("User", &entry.user);
+    fields.add("Password", format!("{token} (shown only now)"));
+    fields.add("Scope", word(entry.scopes));
+    fields.add("Expires", end(entry.expires.as_deref()));
+    fields.add("Id", &entry.id);
     fields.to_string()
 }
 
@@ -185,16 +155,19 @@ fn listed(tokens: &[TokenEntry]) -> String {
         return "No app passwords and no devices: `larder access create` makes an app password\n".to_owned();
     }
     let mut table = Table::new(["Id", "Name", "User", "Kind", "Scope", "Expires", "Last used"]);
-    for token in tokens {
-        let TokenEntry { id, name, user, kind, scopes, last_used, .. } = token;
+    for TokenEntry { id, name, user, kind, scopes, expires, last_used, .. } in tokens {
         let last = last_used.as_ref().map_or_else(|| "never".to_owned(), last_use);
-        table.add([id.clone(), name.clone(), user.clone(), kind.clone(), scopes.clone(), end(token), last]);
+        table.add([
+            id.clone(),
+            name.clone(),
+            user.clone(),
+            word(kind),
+            word(scopes),
+            end(expires.as_deref()),
+            last,
+        ]);
     }
     table.to_string()
-}
-
-fn end(token: &TokenEntry) -> String {
-    token.expires.as_deref().map_or_else(|| "never".to_owned(), local)
 }
 
 fn last_use(last: &TokenUse) -> String {
@@ -205,10 +178,11 @@ fn last_use(last: &TokenUse) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::team::team_server::entry;
 
     #[test]
     fn a_token_is_listed_with_its_last_use_and_without_its_secret() {
-        let created: TokenEntry = serde_json::from_value(json!({
+        let created: CreatedAppPassword = entry(json!({
             "id": "0123",
             "name": "back\u{1b}up",
             "user": "anna",
@@ -216,16 +190,16 @@ mod tests {
             "scopes": "read",
             "last_used": null,
             "token": "SECRET",
-        }))
-        .expect("the token is valid");
+        }));
         assert_eq!(
             created_token(&created),
             "User      anna\nPassword  SECRET (shown only now)\nScope     read\nExpires   never\n\
              Id        0123\n"
         );
         // Times that are not in the form of RFC 3339 are shown as they are.
-        let last_used = Some(TokenUse { time: "now".into(), address: Some("10.0.0.1".into()) });
-        let token = TokenEntry { expires: Some("soon".into()), last_used, ..created };
+        let last_used =
+            Some(TokenUse { time: "now".into(), address: Some([10, 0, 0, 1].into()), client: String::new() });
+        let token = TokenEntry { expires: Some("soon".into()), last_used, ..created.entry };
         assert_eq!(
             listed(&[token]),
             "Id    Name        User  Kind  Scope  Expires  Last used\n\

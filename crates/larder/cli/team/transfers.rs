@@ -1,6 +1,6 @@
 //! `larder admin transfers`: lists files on their way from a server, and pauses, resumes or cancels one.
 
-use super::team_server::{ListEntry, ServerOption, TeamServer};
+use super::team_server::{Described, ServerOption, TeamServer};
 use crate::cli::context::CliContext;
 use crate::cli::output::{Table, duration, size};
 use crate::cli::{escape, screen};
@@ -8,8 +8,8 @@ use crate::control::client::decoded;
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result};
-use larder_rest::messages::{Project, TransferAction, TransferChange, TransferEntry};
-use serde::Deserialize;
+use larder_messages::words::word;
+use larder_messages::{Project, TransferAction, TransferChange, TransferEntry};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::process::ExitCode;
@@ -38,21 +38,6 @@ pub struct TransfersArgs {
     cancel: Option<String>,
 }
 
-/// A transfer, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Transfer {
-    id: String,
-    project: String,
-    path: String,
-    status: String,
-    percent_complete: u64,
-    total_bytes: u64,
-    speed_bytes_per_sec: u64,
-    eta_seconds: Option<u64>,
-    error_message: Option<String>,
-}
-
 impl TransfersArgs {
     /// Lists the transfers, once or every second, or changes one.
     ///
@@ -68,7 +53,7 @@ impl TransfersArgs {
         for (action, id) in orders {
             if let Some(id) = id {
                 let changed = self.change(&server, id, action)?;
-                let Transfer { status, .. } = decoded(&changed)?;
+                let status = word(decoded::<Described<TransferEntry>>(&changed)?.entry.status);
                 context.print(&format!("{id} is {status}"), &changed);
                 return Ok(ExitCode::SUCCESS);
             }
@@ -76,12 +61,12 @@ impl TransfersArgs {
         if self.watch {
             let list = || self.list(&server);
             screen::follow(context.common.json, list, |transfers, _| {
-                let transfers: Vec<Transfer> = decoded(transfers)?;
+                let transfers: Vec<Described<TransferEntry>> = decoded(transfers)?;
                 Ok(escape::lines(&listed(&transfers)).into_owned())
             })?;
             return Ok(ExitCode::SUCCESS);
         }
-        context.show(&self.list(&server)?, |transfers: Vec<Transfer>| listed(&transfers))?;
+        context.show(&self.list(&server)?, |transfers: Vec<Described<TransferEntry>>| listed(&transfers))?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -101,14 +86,14 @@ impl TransfersArgs {
         let mut all = Vec::new();
         for project in self.projects(server)? {
             let path = format!("/api/projects/{}/transfers", encoded(&project));
-            for mut transfer in server.list_up_to::<ListEntry<TransferEntry>>(&path, LISTED_MAX)? {
+            for mut transfer in server.list_up_to::<Described<TransferEntry>>(&path, LISTED_MAX)? {
                 transfer.fields.insert("project".to_owned(), json!(project));
                 all.push(transfer);
             }
         }
         // Whole seconds sort as text. Those of one second stay in the order of the server.
         all.sort_by_cached_key(|one| Reverse(one.entry.requested_at.get(..19).map(str::to_owned)));
-        Ok(all.into_iter().map(|one| one.fields).collect())
+        Ok(json!(all))
     }
 
     /// Changes the transfer with this id, in whichever project it is.
@@ -126,25 +111,28 @@ impl TransfersArgs {
     }
 }
 
-fn listed(transfers: &[Transfer]) -> String {
+fn listed(transfers: &[Described<TransferEntry>]) -> String {
     if transfers.is_empty() {
         return "No transfers\n".to_owned();
     }
     let mut table = Table::new(["Id", "State", "Done", "Size", "Speed", "Left", "File"]);
     for transfer in transfers {
-        let Transfer { id, project, path, status, percent_complete, total_bytes, .. } = transfer;
-        let speed = match transfer.speed_bytes_per_sec {
+        let project = transfer.added("project").unwrap_or_default();
+        let TransferEntry {
+            id, path, status, percent_complete, total_bytes, error_message, progress, ..
+        } = &transfer.entry;
+        let speed = match progress.speed_bytes_per_sec {
             0 => String::new(),
             speed => format!("{}/s", size(speed)),
         };
-        let why = transfer.error_message.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+        let why = error_message.as_ref().map_or_else(String::new, |why| format!(": {why}"));
         table.add([
             id.clone(),
-            status.replace('_', " "),
+            word(status).replace('_', " "),
             format!("{percent_complete} %"),
             size(*total_bytes),
             speed,
-            transfer.eta_seconds.map_or_else(String::new, duration),
+            progress.eta_seconds.map_or_else(String::new, duration),
             format!("{project}/{path}{why}"),
         ]);
     }
@@ -169,7 +157,7 @@ mod tests {
         });
         let failed = json!({ "id": "80", "status": "failed", "error_message": "no device" });
         let decoded = |one| serde_json::from_value(one).expect("the transfer is valid");
-        let transfers: [Transfer; 2] = [film, failed].map(decoded);
+        let transfers: [Described<TransferEntry>; 2] = [film, failed].map(decoded);
         assert_eq!(
             listed(&transfers),
             "Id  State        Done  Size     Speed      Left  File\n\

@@ -1,21 +1,19 @@
 //! Sends files to a project of a server, without a mount, and lists and ends unfinished uploads: for
 //! `larder copy`, and for `larder upload`, the word of earlier versions.
 
-use super::access::ProjectAccess;
+use super::access::{ProjectAccess, with_progress};
 use super::team_server::{ServerOption, TeamServer};
 use crate::cli::context::CliContext;
 use crate::cli::output::{Table, size};
-use crate::cli::progress;
 use crate::cli::project_path::ProjectPath;
-use crate::remote::upload::{RemoteFolder, upload};
 use crate::time::local;
 use clap::Args;
 use larder_core::Result;
 use larder_core::percent::encoded;
+use larder_messages::{OpenUpload, PublishedFile};
 use larder_remote::ApiClient;
-use larder_rest::messages::PublishedFile;
+use larder_remote::transfer::{RemoteFolder, upload};
 use larder_team::Scopes;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -47,18 +45,6 @@ pub(super) struct UnfinishedUploads {
     /// End an unfinished upload, and forget what has arrived of it
     #[arg(long, value_name = "ID", conflicts_with = "list")]
     cancel: Option<String>,
-}
-
-/// An unfinished upload, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct OpenUpload {
-    upload_id: String,
-    project: Option<String>,
-    path: String,
-    total_size: u64,
-    received_size: u64,
-    expires_at: String,
 }
 
 impl UploadArgs {
@@ -93,7 +79,7 @@ pub(super) fn send(
     file: &Path,
     to: &RemoteFolder<'_>,
 ) -> Result<()> {
-    let uploaded = progress::show_during(|report| upload(connection, file, to, report));
+    let uploaded = with_progress(|parts| upload(connection, file, to, parts));
     let PublishedFile { path, version, .. } = uploaded?;
     let file = file.display().to_string();
     let line = format!("Uploaded {file} to {}/{path}", to.project);
@@ -114,8 +100,7 @@ impl UnfinishedUploads {
             server.ask("DELETE", &format!("/api/sync/upload/{}", encoded(id)), None)?;
             context.print(&format!("Cancelled {id}"), &json!({ "cancelled": id }));
         } else {
-            let uploads = Value::Array(server.list("/api/sync/upload")?);
-            context.show(&uploads, |uploads: Vec<OpenUpload>| listed(&uploads))?;
+            context.show_entries(&Value::Array(server.list("/api/sync/upload")?), listed)?;
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -126,7 +111,7 @@ fn listed(uploads: &[OpenUpload]) -> String {
         return "No unfinished uploads\n".to_owned();
     }
     let mut table = Table::new(["Id", "Project", "Path", "Received", "Size", "Ends"]);
-    for OpenUpload { upload_id, project, path, total_size, received_size, expires_at } in uploads {
+    for OpenUpload { upload_id, project, path, total_size, received_size, expires_at, .. } in uploads {
         let project = project.clone().unwrap_or_else(|| "-".to_owned());
         let [received, total] = [*received_size, *total_size].map(size);
         table.add([upload_id.clone(), project, path.clone(), received, total, local(expires_at)]);
@@ -167,6 +152,7 @@ mod tests {
             total_size: 4 << 20,
             received_size: 1 << 20,
             expires_at: "then".into(),
+            ..OpenUpload::default()
         };
         assert_eq!(
             listed(&[upload]),

@@ -1,7 +1,7 @@
 //! `larder user`: manages the users of a server. Passwords are generated or read from standard input, never
 //! taken from an argument.
 
-use super::team_server::{ServerOption, TeamServer};
+use super::team_server::{Described, ServerOption, TeamServer};
 use super::token::all_tokens;
 use super::{RoleArg, quota, size_or_none, tokens};
 use crate::cli::context::CliContext;
@@ -11,8 +11,9 @@ use crate::control::client::decoded;
 use clap::{Args, Subcommand};
 use larder_core::Result;
 use larder_core::percent::encoded;
+use larder_messages::words::word;
+use larder_messages::{AccountState, AddedUser, NewUser, ServerRole, User, UserChange};
 use larder_team::generated_password;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -102,22 +103,6 @@ enum UserCommand {
     },
 }
 
-/// A user, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct UserEntry {
-    name: String,
-    role: Option<String>,
-    server_role: String,
-    state: String,
-    used: u64,
-    quota: Option<u64>,
-    /// How many devices and app passwords can log in.
-    tokens: u64,
-    /// In the answer to a change, if it was generated.
-    password: Option<String>,
-}
-
 impl UserArgs {
     /// Lists or changes the users.
     ///
@@ -127,41 +112,35 @@ impl UserArgs {
         let server = self.server.find(context)?;
         match self.command {
             UserCommand::List => {
-                let users = Value::Array(server.list("/api/users")?);
-                context.show(&users, |users: Vec<UserEntry>| listed(&users))?;
+                context.show_entries(&Value::Array(server.list("/api/users")?), listed)?;
             }
             UserCommand::Add { name, role, no_home, admin, quota, email, password_stdin } => {
                 // An owner of the first project has always managed the whole server, too.
                 let is_admin = admin || (role == RoleArg::Owner && !no_home);
-                let new = json!({
-                    "name": name,
-                    "role": if no_home { None } else { Some(role.name()) },
-                    "server_role": if is_admin { "admin" } else { "user" },
-                    "quota": quota.as_deref().map(size_or_none).transpose()?.flatten(),
-                    "email": email,
-                    "password": if password_stdin { Some(server.new_password()?) } else { None },
-                });
-                let added = server.ask("POST", "/api/users", Some(new))?;
-                context.show(&added, |added: UserEntry| with_password(format!("Added {name}"), added))?;
+                let new = NewUser {
+                    name: name.clone(),
+                    role: (!no_home).then_some(role.into()),
+                    server_role: Some(server_role(is_admin)),
+                    quota: quota.as_deref().map(size_or_none).transpose()?.flatten(),
+                    email,
+                    password: password_stdin.then(|| server.new_password()).transpose()?,
+                };
+                let added = server.ask("POST", "/api/users", Some(json!(new)))?;
+                let done = format!("Added {name}");
+                context.show_entry(&added, |added: AddedUser| with_password(done, added.password))?;
             }
             UserCommand::Change { name, admin, disabled, quota, email, no_totp, no_passkeys } => {
-                let mut change = json!({});
-                if let Some(is_admin) = admin {
-                    change["server_role"] = json!(if is_admin { "admin" } else { "user" });
-                }
-                if let Some(is_disabled) = disabled {
-                    change["disabled"] = json!(is_disabled);
-                }
-                if let Some(quota) = quota {
-                    change["quota"] = json!(size_or_none(&quota)?);
-                }
-                if let Some(email) = email {
-                    change["email"] = json!(Some(email).filter(|email| email != "off"));
-                }
-                let ends = [("end_totp", no_totp), ("end_passkeys", no_passkeys)];
-                ends.iter().filter(|(_, is_set)| *is_set).for_each(|(name, _)| change[name] = json!(true));
-                let changed = server.ask("PATCH", &path(&name), Some(change))?;
-                context.show(&changed, |user: UserEntry| listed(&[user]))?;
+                let change = UserChange {
+                    server_role: admin.map(server_role),
+                    disabled,
+                    quota: quota.as_deref().map(size_or_none).transpose()?,
+                    email: email.map(|email| (email != "off").then_some(email)),
+                    end_totp: no_totp,
+                    end_passkeys: no_passkeys,
+                    ..UserChange::default()
+                };
+                let changed = server.ask("PATCH", &path(&name), Some(json!(change)))?;
+                context.show_entry(&changed, |user| listed(&[user]))?;
             }
             UserCommand::Password { name, password_stdin, end_devices } => {
                 let is_quiet = context.common.json;
@@ -171,15 +150,19 @@ impl UserArgs {
                     Some(password) => password.clone(),
                     None => server.new_password()?,
                 };
-                let change = json!({ "password": password, "end_tokens": end_devices });
+                let change = json!(UserChange {
+                    password: Some(password),
+                    end_tokens: end_devices,
+                    ..UserChange::default()
+                });
                 let changed = server.ask("PATCH", &path(&name), Some(change))?;
-                let UserEntry { tokens: amount, .. } = decoded(&changed)?;
+                let amount = decoded::<Described<User>>(&changed)?.entry.tokens;
                 let mut answer = json!({ "name": name, "devices": amount });
-                if let Some(password) = generated {
+                if let Some(password) = &generated {
                     answer["password"] = json!(password);
                 }
                 let done = format!("Changed the password of {name}");
-                context.show(&answer, |changed: UserEntry| with_password(done, changed))?;
+                context.show(&answer, |_: Value| with_password(done, generated))?;
                 if !is_quiet && amount > 0 {
                     output::print(&note_on_tokens(&name, amount));
                 }
@@ -193,27 +176,30 @@ impl UserArgs {
     }
 }
 
+fn server_role(is_admin: bool) -> ServerRole {
+    if is_admin { ServerRole::Admin } else { ServerRole::User }
+}
+
 /// Returns the path of the calls about a user.
 fn path(name: &str) -> String {
     format!("/api/users/{}", encoded(name))
 }
 
-/// Returns `done`, followed by the password if one was generated for `user`.
-fn with_password(done: String, user: UserEntry) -> String {
-    match user.password {
+/// Returns `done`, followed by the password if one was generated.
+fn with_password(done: String, generated: Option<String>) -> String {
+    match generated {
         Some(password) => format!("{done}\nPassword {password} (shown only now)\n"),
         None => done + "\n",
     }
 }
 
-fn listed(users: &[UserEntry]) -> String {
+fn listed(users: &[User]) -> String {
     let mut table = Table::new(["Name", "Role", "Server", "Used", "Quota"]);
-    for UserEntry { name, role, server_role, state, used, quota: quota_bytes, .. } in users {
-        let server = if state == "disabled" { state } else { server_role };
-        let role = role.clone().unwrap_or_else(|| "-".to_owned());
+    for User { name, role, server_role, state, used, quota: quota_bytes, .. } in users {
+        let server = if *state == AccountState::Disabled { word(state) } else { word(server_role) };
         // What is in `home` belongs to no user: 0 B would say that the user has no files.
         let used = if *used == 0 { "-".to_owned() } else { output::size(*used) };
-        table.add([name.clone(), role, server.clone(), used, quota(*quota_bytes)]);
+        table.add([name.clone(), super::role(*role), server, used, quota(*quota_bytes)]);
     }
     table.to_string()
 }
@@ -227,7 +213,7 @@ fn agrees_to_end_tokens(server: &TeamServer, name: &str) -> Result<bool> {
     if !prompt::can_ask() {
         return Ok(false);
     }
-    let amount = all_tokens(server, Some(name), None)?.as_array().map_or(0, Vec::len);
+    let amount = all_tokens(server, Some(name), None)?.len();
     if amount == 0 {
         return Ok(false);
     }
@@ -249,6 +235,7 @@ fn note_on_tokens(name: &str, amount: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::team::team_server::entry;
 
     #[test]
     fn users_are_listed_with_what_they_may_do() {
@@ -260,7 +247,7 @@ mod tests {
             "quota": 1 << 30,
         });
         let ben = json!({ "name": "ben", "role": null, "server_role": "admin", "state": "disabled" });
-        let users: Vec<UserEntry> = serde_json::from_value(json!([anna, ben])).expect("the users are valid");
+        let users: [User; 2] = [anna, ben].map(entry);
         assert_eq!(
             listed(&users),
             "Name  Role    Server    Used  Quota\n\
@@ -271,8 +258,7 @@ mod tests {
 
     #[test]
     fn a_generated_password_is_shown_once() {
-        let shown =
-            |password| with_password("Added anna".to_owned(), UserEntry { password, ..UserEntry::default() });
+        let shown = |password| with_password("Added anna".to_owned(), password);
         assert_eq!(shown(Some("x".to_owned())), "Added anna\nPassword x (shown only now)\n");
         assert_eq!(shown(None), "Added anna\n");
     }

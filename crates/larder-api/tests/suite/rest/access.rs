@@ -241,7 +241,7 @@ fn each_endpoint_answers_each_caller_as_listed() {
     let People { project, viewer, editor, owner, admin, other, tokens } = People::new(&world);
     let [reader, writer, expired, removed] =
         tokens.each_ref().map(|caller| caller.as_ref().map_err(|refusal| *refusal));
-    let new = NewInvite { role: Role::Viewer, expires: None, uses: 1 };
+    let new = NewInvite { role: Some(Role::Viewer), expires: None, uses: Some(1) };
     let made = world.team.invites().make(&owner, &project, &new).and_then(|made| made.commit());
     let (_, invite) = made.expect("the invitation is made");
     let stranger = Err(AuthError::Unknown);

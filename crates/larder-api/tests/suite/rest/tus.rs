@@ -163,7 +163,7 @@ fn a_creation_that_is_sent_again_finds_its_upload() {
 fn parts_of_a_file_are_joined() {
     let world = World::new();
     let ann = caller(&world, "ann");
-    let new = NewProject { name: name("photos"), quota_bytes: None, history_days: None };
+    let new = NewProject { name: "photos".to_owned(), quota: None, history_days: None };
     let added = world.team.projects().add(&ann, new).and_then(|added| added.commit());
     let project = added.expect("the project is added").id;
     let member = NewMember { user: "ed".to_owned(), role: Role::Editor };

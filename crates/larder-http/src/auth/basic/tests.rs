@@ -47,11 +47,11 @@ impl Login {
     fn add(&self, name: &str, home: Role) {
         let new = NewUser {
             name: name.to_owned(),
-            password: "long enough".to_owned(),
-            server_role: ServerRole::User,
-            home: Some(home),
+            password: Some("long enough".to_owned()),
+            server_role: Some(ServerRole::User),
+            role: Some(home),
             email: None,
-            quota_bytes: None,
+            quota: None,
         };
         let added = self.auth.team().accounts().add(&Caller::operator(""), new);
         added.and_then(|added| added.commit()).expect("the user is added");

@@ -118,7 +118,7 @@ fn only_a_new_signature_for_this_site_logs_in() {
     let team = store.open().expect("the team opens again");
     assert_eq!(refusal(team.logins().begin_session_by_passkey(&signature, None)), ErrorKind::Denied);
     team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None).expect("the challenge is new");
-    change(&team, "ann", UserChange { is_disabled: Some(true), ..UserChange::default() });
+    change(&team, "ann", UserChange { disabled: Some(true), ..UserChange::default() });
     assert_eq!(
         refusal(team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None)),
         ErrorKind::Denied
@@ -171,7 +171,7 @@ fn a_password_can_need_a_passkey_until_an_admin_helps() {
     assert!(team.callers().is_current(&whole) && with(&signature).is_none());
     assert_eq!(refusal(team.logins().remove_passkey(&whole, &passkey.id)), ErrorKind::Denied);
 
-    change(&team, "ann", UserChange { ends_passkeys: true, ..UserChange::default() });
+    change(&team, "ann", UserChange { end_passkeys: true, ..UserChange::default() });
     assert!(team.callers().is_current(&half));
     assert_eq!(
         refusal(team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None)),

@@ -84,7 +84,14 @@ pub fn team() -> (Arc<Team>, Store) {
 /// Returns a user to add.
 pub fn user(name: &str, server_role: ServerRole, home: Option<Role>) -> NewUser {
     let name = name.to_owned();
-    NewUser { name, password: PASSWORD.to_owned(), server_role, home, email: None, quota_bytes: None }
+    NewUser {
+        name,
+        password: Some(PASSWORD.to_owned()),
+        server_role: Some(server_role),
+        role: home,
+        email: None,
+        quota: None,
+    }
 }
 
 /// Adds a user who is a member of `home`; an owner is an admin, too.
@@ -116,7 +123,7 @@ pub fn users<const N: usize>(team: &Team, names: [&str; N]) -> [Caller; N] {
 
 /// Returns a project to add.
 pub fn new_project(name: &str) -> NewProject {
-    NewProject { name: Name::new(name).expect("the name is valid"), quota_bytes: None, history_days: None }
+    NewProject { name: name.to_owned(), quota: None, history_days: None }
 }
 
 /// Adds a project that belongs to `by`.

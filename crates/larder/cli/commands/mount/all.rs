@@ -16,8 +16,8 @@ use crate::daemon::signals::{Signals, Wake};
 use crate::drive::mount_table;
 use crate::drive::projects_folder::ProjectsFolder;
 use crate::remote::credentials::RegisteredServer;
-use crate::remote::own_projects::{KnownProjects, OwnProject, ProjectFollower};
 use larder_core::{Error, ErrorKind, Result};
+use larder_remote::{KnownProjects, OwnProject, ProjectFollower};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub struct MountAllPlan {
 /// first contact with the server, and from unmounting.
 pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
     let mut signals = Signals::listen()?;
-    let follower = ProjectFollower::new(&RegisteredServer::load(&plan.server)?)?;
+    let follower = ProjectFollower::new(RegisteredServer::load(&plan.server)?.connection()?);
     if holds_drive(&plan.data) {
         let what = format!("{} holds a drive", plan.data.display());
         return Err(Error::conflict(what).advise("choose another directory with --data"));

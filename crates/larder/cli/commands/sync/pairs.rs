@@ -2,13 +2,13 @@
 //! `larder-sync` records the conflicts. Content that loses goes into the trash, and is never deleted here.
 
 use crate::cli::context::CliContext;
-use crate::config::data_directory::save_json;
 use crate::config::paths;
 use crate::control::conflicts::ConflictAnswer;
 use crate::time;
 use larder_core::{ChunkId, Error, Result, Timestamp};
 use larder_drive::Clock;
 use larder_protocol::{bytes_of, text_of};
+use larder_remote::save_json;
 use larder_store::log::Disk;
 use larder_sync::SharedIds;
 use larder_sync::conflict::Keep;

@@ -1,17 +1,17 @@
 //! `larder admin schedule create`: makes a schedule for a folder of this device, or for a task of the server.
 
-use super::{PATH, ScheduleEntry, TeamServer, login, next, times};
+use super::{PATH, TeamServer, login, next, times};
 use crate::cli::context::CliContext;
 use crate::cli::target::{absolute, check_outside};
 use crate::config::options::Conflicts;
 use crate::control::client::decoded;
-use crate::remote::scheduled::folder;
 use clap::{Args, ValueEnum};
 use jiff::tz::TimeZone;
 use larder_core::{Error, Result};
-use larder_rest::messages;
+use larder_messages::{DayOfWeek, NewSchedule, ScheduleEntry, ScheduleType, ServerTask};
+use larder_policy::schedule::ShortMonth;
 use larder_team::Resolution;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 
 /// When a schedule runs, if the user names no time of day.
@@ -74,17 +74,6 @@ enum TaskArg {
     AuditReport,
 }
 
-impl TaskArg {
-    /// Returns the name in the REST API.
-    fn name(self) -> &'static str {
-        match self {
-            TaskArg::Scrub => "scrub",
-            TaskArg::Gc => "garbage_collection",
-            TaskArg::AuditReport => "audit_report",
-        }
-    }
-}
-
 impl CreateArgs {
     /// Returns true for a task of the server.
     pub fn is_task(&self) -> bool {
@@ -99,25 +88,29 @@ impl CreateArgs {
     pub fn run(&self, context: &CliContext, server: &TeamServer) -> Result<()> {
         let mut new = self.times()?;
         if let Some(task) = self.task {
-            new["task"] = task.name().into();
+            new.task = Some(match task {
+                TaskArg::Scrub => ServerTask::Scrub,
+                TaskArg::Gc => ServerTask::GarbageCollection,
+                TaskArg::AuditReport => ServerTask::AuditReport,
+            });
         } else {
             // Without a login, the error says what to do.
             login(server)?;
             // Otherwise a wrong name would be found out by the first run.
             let place = self.with.as_deref().unwrap_or_default();
             server.project(place.split_once('/').map_or(place, |(project, _)| project))?;
-            new["device_id"] = "current".into();
-            new["local_path"] = folder_at(self.dir.as_deref().unwrap_or(Path::new(".")))?.into();
-            new["remote_path"] = json!(self.with);
-            new["sync_deletions"] = (!self.keep_deleted).into();
-            new["resolve_conflicts"] = json!(self.resolve.map(resolution));
+            new.device_id = Some("current".to_owned());
+            new.local_path = Some(folder_at(self.dir.as_deref().unwrap_or(Path::new(".")))?);
+            new.remote_path = self.with.clone();
+            new.sync_deletions = Some(!self.keep_deleted);
+            new.resolve_conflicts = self.resolve.map(resolution);
         }
-        let created = server.ask("POST", &format!("{PATH}/create"), Some(new))?;
+        let created = server.ask("POST", &format!("{PATH}/create"), Some(json!(new)))?;
         if !self.is_task() {
-            let made: messages::ScheduleEntry = decoded(&created)?;
-            folder::allow(&login(server)?.url, &made.into())?;
+            let made: ScheduleEntry = decoded(&created)?;
+            login(server)?.folders()?.set_allowed(&made, true)?;
         }
-        context.show(&created, |schedule: ScheduleEntry| {
+        context.show_entry(&created, |schedule: ScheduleEntry| {
             let mut text = format!("Created  {}\n", schedule.schedule_id);
             text += &format!("Runs     {}\nNext     {}\n", times(&schedule), next(&schedule));
             if schedule.task.is_none() {
@@ -131,28 +124,33 @@ impl CreateArgs {
     ///
     /// # Errors
     /// `Invalid` for times with `--every change`.
-    fn times(&self) -> Result<Value> {
+    fn times(&self) -> Result<NewSchedule> {
         let has_times =
             self.at.is_some() || self.zone.is_some() || self.window.is_some() || self.skip_short_months;
-        let mut times = match (self.every.as_str(), self.every.parse::<i8>()) {
-            ("day", _) => json!({ "schedule_type": "daily" }),
+        let (schedule_type, day_of_month) = match (self.every.as_str(), self.every.parse::<i8>()) {
+            ("day", _) => (ScheduleType::Daily, None),
             ("change", _) if has_times => {
                 let what = "--every change runs at any time";
                 let advice = "leave out --at, --zone, --window and --skip-short-months";
                 return Err(Error::invalid(what).advise(advice));
             }
-            ("change", _) => return Ok(json!({ "schedule_type": "on_change" })),
-            ("last", _) => json!({ "schedule_type": "monthly", "day_of_month": -1 }),
-            (_, Ok(day)) => json!({ "schedule_type": "monthly", "day_of_month": day }),
-            (name, Err(_)) => json!({ "schedule_type": "weekly", "day_of_week": name }),
+            ("change", _) => {
+                return Ok(NewSchedule { schedule_type: ScheduleType::OnChange, ..NewSchedule::default() });
+            }
+            ("last", _) => (ScheduleType::Monthly, Some(-1)),
+            (_, Ok(day)) => (ScheduleType::Monthly, Some(day)),
+            (_, Err(_)) => (ScheduleType::Weekly, None),
         };
-        if self.skip_short_months {
-            times["short_month"] = "skip".into();
-        }
-        times["time_of_day"] = self.at.as_deref().unwrap_or(USUAL_TIME).into();
-        times["time_zone"] = self.zone.clone().unwrap_or_else(own_zone).into();
-        times["window"] = json!(self.window);
-        Ok(times)
+        Ok(NewSchedule {
+            schedule_type,
+            day_of_month,
+            day_of_week: (schedule_type == ScheduleType::Weekly).then(|| DayOfWeek::Name(self.every.clone())),
+            short_month: self.skip_short_months.then_some(ShortMonth::Skip),
+            time_of_day: Some(self.at.as_deref().unwrap_or(USUAL_TIME).to_owned()),
+            time_zone: Some(self.zone.clone().unwrap_or_else(own_zone)),
+            window: self.window.clone(),
+            ..NewSchedule::default()
+        })
     }
 }
 
@@ -207,11 +205,14 @@ mod tests {
             let line = format!("create a home{options}");
             Line::try_parse_from(line.split(' ')).expect("the arguments are valid").create.times()
         };
-        assert_eq!(times("").expect("the usual time is taken")["time_of_day"], "02:00");
+        assert_eq!(times("").expect("the usual time is taken").time_of_day.as_deref(), Some("02:00"));
         let on_change = times(" --every change").expect("no time is needed");
-        assert_eq!(on_change, json!({ "schedule_type": "on_change" }));
+        assert_eq!(
+            json!(on_change),
+            json!(NewSchedule { schedule_type: ScheduleType::OnChange, ..NewSchedule::default() })
+        );
         for option in ["--at 03:00", "--zone UTC", "--window 20:00-06:00", "--skip-short-months"] {
-            let refused = times(&format!(" --every change {option}")).expect_err(option);
+            let refused = times(&format!(" --every change {option}")).map(drop).expect_err(option);
             assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
         }
     }

@@ -3,25 +3,21 @@
 mod create;
 mod serve;
 
-use super::team_server::{ServerOption, TeamServer};
-use super::token::{TokenEntry, all_tokens};
+use super::team_server::{Described, ServerOption, TeamServer};
+use super::token::all_tokens;
 use crate::cli::context::CliContext;
 use crate::cli::output::{Table, number};
 use crate::cli::target;
-use crate::control::client::decoded;
 use crate::remote::credentials::RegisteredServer;
-use crate::remote::scheduled::folder::{self, ScheduledFolder};
 use crate::time::local;
 use clap::{Args, Subcommand};
 use create::CreateArgs;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
-use larder_rest::messages;
+use larder_messages::words::word;
+use larder_messages::{RunResult, ScheduleEntry};
 use larder_team::TokenKind;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
-use std::fmt;
+use serde_json::{Value, json};
 use std::process::ExitCode;
 
 /// The path of all calls.
@@ -93,45 +89,14 @@ enum ManageCommand {
     },
 }
 
-/// A schedule, as the REST API describes one.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ScheduleEntry {
-    schedule_id: String,
-    task: Option<String>,
-    schedule_type: String,
-    time_of_day: Option<String>,
-    day_of_week: Option<String>,
-    day_of_month: Option<i8>,
-    /// The name of the device. This program adds it.
-    device: Option<String>,
-    local_path: Option<String>,
-    remote_path: Option<String>,
-    enabled: bool,
-    running: bool,
-    next_run_at: Option<String>,
-    last_run_at: Option<String>,
-    last_result: Option<RunResult>,
-}
-
-/// How a run ended.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct RunResult {
-    counts: BTreeMap<String, u64>,
-    error: Option<String>,
-}
-
-/// The first amounts of what was done, or the error.
-impl fmt::Display for RunResult {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(error) = &self.error {
-            return write!(f, "failed: {error}");
-        }
-        let amounts = self.counts.iter().filter(|(_, amount)| **amount > 0).take(AMOUNTS_SHOWN);
-        let shown = amounts.map(|(name, amount)| format!("{} {}", number(*amount), name.replace('_', " ")));
-        f.write_str(&shown.collect::<Vec<String>>().join(", "))
+/// Returns the first amounts of what a run did, or its error.
+pub(super) fn summary(result: &RunResult) -> String {
+    if let Some(error) = &result.error {
+        return format!("failed: {error}");
     }
+    let amounts = result.counts.iter().filter(|(_, amount)| **amount > 0).take(AMOUNTS_SHOWN);
+    let shown = amounts.map(|(name, amount)| format!("{} {}", number(*amount), name.replace('_', " ")));
+    shown.collect::<Vec<String>>().join(", ")
 }
 
 impl ScheduleArgs {
@@ -154,12 +119,11 @@ impl ScheduleArgs {
         match command {
             ManageCommand::Create(create) => create.run(context, &server)?,
             ManageCommand::List => {
-                let mut schedules: Vec<Map<String, Value>> = server.list(&list_of(of_server))?;
+                let mut schedules = server.list(&list_of(of_server))?;
                 if !of_server {
                     name_devices(&server, &mut schedules)?;
                 }
-                let schedules: Value = schedules.into_iter().collect();
-                context.show(&schedules, |schedules: Vec<ScheduleEntry>| listed(&schedules))?;
+                context.show(&json!(schedules), |_: Value| listed(&schedules))?;
             }
             ManageCommand::Run { id } => change(context, &server, &id, "run")?,
             ManageCommand::Disable { id } => change(context, &server, &id, "disable")?,
@@ -168,7 +132,7 @@ impl ScheduleArgs {
                 let removed = if of_server { None } else { find(&server, &id).ok() };
                 server.ask("DELETE", &format!("{PATH}/{}", encoded(&id)), None)?;
                 if let Some((login, schedule)) = server.login().zip(removed) {
-                    folder::forbid(&login.url, &schedule)?;
+                    login.folders()?.set_allowed(&schedule, false)?;
                 }
                 context.print(&format!("Removed {id}"), &json!({ "removed": id }));
             }
@@ -184,17 +148,15 @@ fn list_of(of_server: bool) -> String {
 }
 
 /// Adds the names of the devices to schedules of folders, which have their ids.
-fn name_devices(server: &TeamServer, schedules: &mut [Map<String, Value>]) -> Result<()> {
+fn name_devices(server: &TeamServer, schedules: &mut [Described<ScheduleEntry>]) -> Result<()> {
     if schedules.is_empty() {
         return Ok(());
     }
     let user = server.login().map(|login| login.user.as_str());
-    let devices: Vec<TokenEntry> = decoded(&all_tokens(server, user, Some(TokenKind::Device))?)?;
-    for schedule in schedules {
-        let id = schedule.get("device_id").and_then(Value::as_str).unwrap_or_default();
-        let device = devices.iter().find(|device| device.id == id);
-        let name = json!(device.map(|device| &device.name));
-        schedule.insert("device".to_owned(), name);
+    let devices = all_tokens(server, user, Some(TokenKind::Device))?;
+    for Described { entry, fields } in schedules {
+        let device = devices.iter().find(|device| entry.device_id.as_ref() == Some(&device.entry.id));
+        fields.insert("device".to_owned(), json!(device.map(|device| &device.entry.name)));
     }
     Ok(())
 }
@@ -202,7 +164,7 @@ fn name_devices(server: &TeamServer, schedules: &mut [Map<String, Value>]) -> Re
 /// Enables, disables or starts a schedule, and prints what happens next.
 fn change(context: &CliContext, server: &TeamServer, id: &str, what: &str) -> Result<()> {
     let changed = server.ask("POST", &format!("{PATH}/{}/{what}", encoded(id)), None)?;
-    context.show(&changed, |schedule: ScheduleEntry| match what {
+    context.show_entry(&changed, |schedule: ScheduleEntry| match what {
         "run" if schedule.task.is_some() => format!("{id} runs soon\n"),
         "run" => format!("{id} runs soon, if its device runs `larder admin schedule serve`\n"),
         _ => format!("Next run of {id}: {}\n", next(&schedule)),
@@ -218,10 +180,10 @@ fn login(server: &TeamServer) -> Result<&RegisteredServer> {
 }
 
 /// Returns a schedule of a folder.
-fn find(server: &TeamServer, id: &str) -> Result<ScheduledFolder> {
-    let all: Vec<messages::ScheduleEntry> = server.list(&list_of(false))?;
+fn find(server: &TeamServer, id: &str) -> Result<ScheduleEntry> {
+    let all: Vec<ScheduleEntry> = server.list(&list_of(false))?;
     let found = all.into_iter().find(|schedule| schedule.schedule_id == id);
-    found.map(ScheduledFolder::from).ok_or_else(|| {
+    found.ok_or_else(|| {
         Error::not_found(format!("you have no schedule {id}"))
             .advise("`larder admin schedule list` lists them")
     })
@@ -229,30 +191,31 @@ fn find(server: &TeamServer, id: &str) -> Result<ScheduledFolder> {
 
 /// Allows a schedule on this device, and makes its folder if there is none.
 fn allow(context: &CliContext, server: &TeamServer, id: &str) -> Result<()> {
-    let login = login(server)?;
+    let folders = login(server)?.folders()?;
     let schedule = find(server, id)?;
-    let path = schedule.local_path()?;
+    let path = folders.local_path(&schedule)?;
     std::fs::create_dir_all(&path).map_err(|e| Error::io(path.display().to_string(), e))?;
-    folder::allow(&login.url, &schedule)?;
+    folders.set_allowed(&schedule, true)?;
     let path = path.display().to_string();
     let line = format!("{path} may be synchronised by {id}");
     context.print(&line, &json!({ "allowed": id, "local_path": path }));
     Ok(())
 }
 
-fn listed(schedules: &[ScheduleEntry]) -> String {
+fn listed(schedules: &[Described<ScheduleEntry>]) -> String {
     if schedules.is_empty() {
         return "No schedules: `larder admin schedule create` makes one\n".to_owned();
     }
     let mut table = Table::new(["Id", "Runs", "What", "Next", "Last"]);
-    for schedule in schedules {
-        let ScheduleEntry { schedule_id, task, device, local_path, remote_path, .. } = schedule;
+    for described in schedules {
+        let schedule = &described.entry;
+        let ScheduleEntry { schedule_id, task, local_path, remote_path, .. } = schedule;
         let folders = || {
             let [here, there] = [local_path, remote_path].map(|path| path.as_deref().unwrap_or_default());
-            let device = device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
+            let device = described.added("device").map(|device| format!(" on {device}")).unwrap_or_default();
             format!("{here}{device} with {there}")
         };
-        let what = task.as_ref().map_or_else(folders, |task| task.replace('_', " "));
+        let what = task.map_or_else(folders, |task| word(task).replace('_', " "));
         table.add([schedule_id.clone(), times(schedule), what, next(schedule), last(schedule)]);
     }
     table.to_string()
@@ -265,7 +228,7 @@ fn times(schedule: &ScheduleEntry) -> String {
         (Some(day), _) => day.clone(),
         (None, Some(-1)) => "last day of the month".to_owned(),
         (None, Some(day)) => format!("day {day} of the month"),
-        (None, None) => schedule_type.replace('_', " "),
+        (None, None) => word(schedule_type).replace('_', " "),
     };
     match time_of_day {
         Some(time) => format!("{days} {time}"),
@@ -287,12 +250,13 @@ fn last(schedule: &ScheduleEntry) -> String {
     let (Some(at), Some(result)) = (&schedule.last_run_at, &schedule.last_result) else {
         return "-".to_owned();
     };
-    format!("{} {result}", local(at)).trim_end().to_owned()
+    format!("{} {}", local(at), summary(result)).trim_end().to_owned()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::client::decoded;
 
     #[test]
     fn schedules_are_listed_with_their_devices_and_runs() {
@@ -300,13 +264,15 @@ mod tests {
             "schedule_id": "1f", "schedule_type": "daily", "time_of_day": "02:00", "enabled": true,
             "device": "laptop", "local_path": "/home/ann/Notes", "remote_path": "home/Notes",
             "next_run_at": "soon", "last_run_at": "then",
-            "last_result": { "counts": { "uploaded": 3, "deleted": 0 } },
+            "last_result": { "success": true, "counts": { "uploaded": 3, "deleted": 0 } },
         });
         let scrub = json!({
             "schedule_id": "2", "schedule_type": "monthly", "time_of_day": "03:00", "day_of_month": -1,
-            "task": "scrub", "last_run_at": "then", "last_result": { "error": "files are damaged" },
+            "task": "scrub", "last_run_at": "then",
+            "last_result": { "success": false, "counts": {}, "error": "files are damaged" },
         });
-        let schedules: Vec<ScheduleEntry> = decoded(&json!([nightly, scrub])).expect("valid schedules");
+        let schedules: Vec<Described<ScheduleEntry>> =
+            decoded(&json!([nightly, scrub])).expect("valid schedules");
         assert_eq!(
             listed(&schedules),
             "Id  Runs                         What                                       Next      Last\n\

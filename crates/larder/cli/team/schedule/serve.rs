@@ -6,8 +6,9 @@ use crate::config::options::Common;
 use crate::daemon::sd_notify;
 use crate::daemon::signals::{Signals, Wake};
 use crate::remote::credentials::RegisteredServer;
-use crate::remote::scheduled::{DeviceSchedules, RunOptions};
 use larder_core::Result;
+use larder_drive::Clock;
+use larder_remote::scheduled::{DeviceSchedules, RunOptions};
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -29,8 +30,16 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
     }
     let Common { data, config, .. } = context.common.clone();
     let options = RunOptions { data, config, once };
-    let make = |url: &String| DeviceSchedules::new(RegisteredServer::load(url)?, options.clone());
-    let mut all = urls.iter().map(make).collect::<Result<Vec<DeviceSchedules>>>()?;
+    let mut all = Vec::new();
+    for url in &urls {
+        let server = RegisteredServer::load(url)?;
+        all.push(DeviceSchedules::new(
+            server.connection()?,
+            server.folders()?,
+            options.clone(),
+            Clock::system(),
+        ));
+    }
     if !once {
         let line = format!("Ready: runs the schedules of {}", urls.join(", "));
         context.print(&line, &json!({ "ready": true, "servers": urls }));

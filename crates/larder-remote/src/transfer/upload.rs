@@ -1,15 +1,15 @@
 //! Uploads files of this machine to a server in pieces, over several connections. The server keeps the pieces
 //! that have arrived. So an upload goes on where a lost connection, or the end of either program, stopped it.
 
-use super::pause::pause_after;
+use super::parts::TransferParts;
+use crate::ApiClient;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderName, Method, header};
+use http::{HeaderName, header};
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
+use larder_messages::{ChunkRange, NewUpload, PublishedFile};
 use larder_policy::transfer::Patience;
-use larder_remote::ApiClient;
-use larder_rest::messages::{ChunkRange, NewUpload, PublishedFile, ResumedUpload, StartedUpload};
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -31,7 +31,7 @@ pub struct RemoteFolder<'a> {
     pub folder: &'a str,
 }
 
-/// Uploads the file at `path`, and returns the file at the server. `report` gets the progress.
+/// Uploads the file at `path`, and returns the file at the server.
 ///
 /// # Errors
 /// `IsADirectory` for a folder; `Conflict` if the file is changed meanwhile; `Unavailable` if the server
@@ -41,18 +41,17 @@ pub fn upload(
     connection: &ApiClient,
     path: &Path,
     to: &RemoteFolder<'_>,
-    report: &(dyn Fn(&TaskProgress) + Sync),
+    parts: TransferParts<'_>,
 ) -> Result<PublishedFile> {
     let source = Source::open(path)?;
-    let request = serde_json::to_vec(&source.description(to)?).expect("text and numbers become JSON");
-    let started: StartedUpload = connection.json(Method::POST, "/api/sync/upload/start", request)?;
+    let started = connection.start_upload(&source.description(to)?)?;
     let upload = Upload {
         connection,
         source,
-        address: format!("/api/sync/upload/{}", started.upload_id),
+        id: started.upload_id,
         piece_bytes: started.chunk_size.max(1),
         sent_bytes: AtomicU64::new(0),
-        report,
+        parts,
     };
     upload.run()
 }
@@ -61,13 +60,12 @@ pub fn upload(
 struct Upload<'a> {
     connection: &'a ApiClient,
     source: Source,
-    /// The path of its calls.
-    address: String,
+    id: String,
     /// The length of each piece but the last.
     piece_bytes: u64,
     /// The number of bytes that the server has.
     sent_bytes: AtomicU64,
-    report: &'a (dyn Fn(&TaskProgress) + Sync),
+    parts: TransferParts<'a>,
 }
 
 impl Upload<'_> {
@@ -89,7 +87,7 @@ impl Upload<'_> {
             };
             if !self.source.is_unchanged() {
                 // Nothing can complete the received part. If this fails, the server removes it later.
-                let _ = self.connection.json::<Value>(Method::DELETE, &self.address, Vec::new());
+                let _ = self.connection.cancel_upload(&self.id);
                 return Err(self.source.changed());
             }
             // An earlier request for the same piece, which the network has delayed, is a conflict.
@@ -97,14 +95,15 @@ impl Upload<'_> {
                 return Err(error);
             }
             let advice = "run the command again later: it sends only what is missing";
-            pause_after(error, &mut patience, |why| self.show(&why)).map_err(|error| error.advise(advice))?;
+            self.parts
+                .pause_after(error, &mut patience, |why| self.show(&why))
+                .map_err(|error| error.advise(advice))?;
         }
     }
 
     /// Asks the server for the missing pieces, and sends them. Returns the file if nothing is.
     fn send_missing(&self) -> Result<Option<PublishedFile>> {
-        let resumed: ResumedUpload =
-            self.connection.json(Method::POST, &format!("{}/resume", self.address), b"{}".to_vec())?;
+        let resumed = self.connection.resume_upload(&self.id)?;
         if resumed.progress.file.is_some() {
             return Ok(resumed.progress.file);
         }
@@ -150,7 +149,8 @@ impl Upload<'_> {
             (header::CONTENT_TYPE, "application/octet-stream"),
             (HeaderName::from_static("content-digest"), digest.as_str()),
         ];
-        let _: Value = self.connection.post(&format!("{}/chunk/{number}", self.address), &fields, bytes)?;
+        let path = format!("/api/sync/upload/{}/chunk/{number}", self.id);
+        let _: Value = self.connection.post(&path, &fields, bytes)?;
         self.sent_bytes.fetch_add(length, Ordering::Relaxed);
         self.show_progress();
         Ok(())
@@ -168,7 +168,7 @@ impl Upload<'_> {
     }
 
     fn show(&self, what: &str) {
-        (self.report)(&TaskProgress {
+        (self.parts.report)(&TaskProgress {
             what: what.to_owned(),
             done: self.sent_bytes.load(Ordering::Relaxed),
             total: self.source.size_bytes(),

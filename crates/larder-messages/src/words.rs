@@ -3,12 +3,12 @@
 
 use larder_core::Role;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
-use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, SchemaType, Type};
+use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 
 /// Reads a word of an answer. One that this release does not know counts as the default.
-pub(crate) fn known<'de, D, T>(from: D) -> Result<T, D::Error>
+pub fn known<'de, D, T>(from: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: DeserializeOwned + Default,
@@ -17,101 +17,95 @@ where
 }
 
 /// Does the same for the role of a member. An unknown one counts as that of a viewer.
-pub(crate) fn known_role<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Role>, D::Error> {
+pub fn known_role<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Role>, D::Error> {
     let role: Option<Value> = Option::deserialize(from)?;
     Ok(role.map(|word| serde_json::from_value(word).unwrap_or(Role::Viewer)))
 }
 
+/// Reads a nullable field of an update: `Some(None)` for `null`. With `default`, an absent field is `None`.
+pub fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    field: D,
+) -> Result<Option<Option<T>>, D::Error> {
+    Option::deserialize(field).map(Some)
+}
+
+/// Returns the word that stands for `value` in JSON.
+pub fn word(value: impl Serialize) -> String {
+    serde_json::json!(value).as_str().unwrap_or_default().to_owned()
+}
+
 /// Roles in a project.
-pub(crate) fn role() -> ObjectBuilder {
+pub fn role() -> ObjectBuilder {
     one_of(&["owner", "editor", "viewer"])
 }
 
 /// Roles in a project, or `null` for none.
-pub(crate) fn role_or_null() -> ObjectBuilder {
+pub fn role_or_null() -> ObjectBuilder {
     one_of_or_null(&["owner", "editor", "viewer"])
 }
 
 /// Roles on the server.
-pub(crate) fn server_role() -> ObjectBuilder {
+pub fn server_role() -> ObjectBuilder {
     one_of(&["admin", "user"])
 }
 
 /// Roles on the server, or `null` for none.
-pub(crate) fn server_role_or_null() -> ObjectBuilder {
+pub fn server_role_or_null() -> ObjectBuilder {
     one_of_or_null(&["admin", "user"])
 }
 
-/// A list of warnings about the health of a server.
-pub(crate) fn warnings() -> ArrayBuilder {
-    let about = "What an admin has to deal with, the most urgent first. It is empty if all is well.";
-    ArrayBuilder::new().items(warning()).description(Some(about))
-}
-
-fn warning() -> ObjectBuilder {
-    one_of(&[
-        "missing_segments",
-        "damaged_files",
-        "incomplete_scrub",
-        "not_stored",
-        "low_space",
-        "certificate_ends",
-        "few_open_files",
-    ])
-}
-
 /// States of an account.
-pub(crate) fn state() -> ObjectBuilder {
+pub fn state() -> ObjectBuilder {
     one_of(&["active", "disabled", "leaving"])
 }
 
 /// Scopes of tokens. Each one includes those before it.
-pub(crate) fn scopes() -> ObjectBuilder {
+pub fn scopes() -> ObjectBuilder {
     one_of(&["read", "write", "admin"])
 }
 
 /// Kinds of tokens.
-pub(crate) fn kind() -> ObjectBuilder {
+pub fn kind() -> ObjectBuilder {
     one_of(&["device", "app"])
 }
 
 /// Kinds of share links: for reading, for adding files to a folder, or for both.
-pub(crate) fn share_kind() -> ObjectBuilder {
+pub fn share_kind() -> ObjectBuilder {
     one_of(&["read", "upload", "both"])
 }
 
 /// Kinds of share links, or `null` for reading.
-pub(crate) fn share_kind_or_null() -> ObjectBuilder {
+pub fn share_kind_or_null() -> ObjectBuilder {
     one_of_or_null(&["read", "upload", "both"])
 }
 
 /// How often a schedule runs.
-pub(crate) fn schedule_type() -> ObjectBuilder {
+pub fn schedule_type() -> ObjectBuilder {
     one_of(&["daily", "weekly", "monthly", "on_change"])
 }
 
 /// Rules for months that are too short for the day of a schedule, or `null` for the last day.
-pub(crate) fn short_month_or_null() -> ObjectBuilder {
+pub fn short_month_or_null() -> ObjectBuilder {
     one_of_or_null(&["last_day", "skip"])
 }
 
 /// Tasks of the server, or `null` for a schedule of a device.
-pub(crate) fn server_task_or_null() -> ObjectBuilder {
+pub fn server_task_or_null() -> ObjectBuilder {
     one_of_or_null(&["scrub", "garbage_collection", "audit_report"])
 }
 
 /// Resolutions of conflicts, or `null` for the default of the device.
-pub(crate) fn resolution_or_null() -> ObjectBuilder {
+pub fn resolution_or_null() -> ObjectBuilder {
     one_of_or_null(&["keep_both", "keep_newest", "keep_local", "keep_server"])
 }
 
 /// One of these words.
-pub(crate) fn one_of(words: &[&str]) -> ObjectBuilder {
+pub fn one_of(words: &[&str]) -> ObjectBuilder {
     ObjectBuilder::new().schema_type(Type::String).enum_values(Some(words.to_vec()))
 }
 
 /// One of these words, or `null`.
-pub(crate) fn one_of_or_null(words: &[&str]) -> ObjectBuilder {
+pub fn one_of_or_null(words: &[&str]) -> ObjectBuilder {
     let values = words.iter().map(|word| Some(*word)).chain([None]);
     let kinds = SchemaType::from_iter([Type::String, Type::Null]);
     ObjectBuilder::new().schema_type(kinds).enum_values(Some(values))
@@ -120,11 +114,10 @@ pub(crate) fn one_of_or_null(words: &[&str]) -> ObjectBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sync::schedules::ScheduleType;
-    use crate::values::health::HealthWarning::*;
+    use crate::{
+        AccountState, Resolution, ScheduleType, Scopes, ServerRole, ServerTask, ShareKind, TokenKind,
+    };
     use larder_policy::schedule::ShortMonth;
-    use larder_team::{AccountState, Resolution, Scopes, ServerRole, ServerTask, ShareKind, TokenKind};
-    use serde::Serialize;
     use serde_json::json;
 
     /// Checks that the words of `schema` are those that `values` become.
@@ -142,8 +135,6 @@ mod tests {
         check(server_role(), &[ServerRole::Admin, ServerRole::User]);
         check(server_role_or_null(), &[Some(ServerRole::Admin), Some(ServerRole::User), None]);
         check(state(), &[AccountState::Active, AccountState::Disabled, AccountState::Leaving]);
-        let of_data = [MissingSegments, DamagedFiles, IncompleteScrub, NotStored];
-        check(warning(), &[&of_data[..], &[LowSpace, CertificateEnds, FewOpenFiles]].concat());
         check(scopes(), &[Scopes::Read, Scopes::Write, Scopes::Admin]);
         check(kind(), &[TokenKind::Device, TokenKind::App]);
         let shares = [ShareKind::Read, ShareKind::Upload, ShareKind::Both];

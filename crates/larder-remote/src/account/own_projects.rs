@@ -1,15 +1,13 @@
 //! The projects of a server that this device's user is a member of: asks for them each minute, and keeps the
 //! last answer for times without a connection.
 
-use super::credentials::RegisteredServer;
-use crate::config::data_directory::save_json;
-use http::Method;
+use crate::ApiClient;
+use crate::origin::HOME;
+use crate::saved::save_json;
 use larder_core::{Name, Result, Role};
 use larder_drive::{Stoppable, Worker};
-use larder_remote::ApiClient;
-use larder_rest::messages::{ListPage, Project};
+use larder_messages::Project;
 use larder_store::log::Disk;
-use larder_team::HOME;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -18,13 +16,12 @@ use std::time::Duration;
 
 /// Time between two questions.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Projects in one answer.
-const PAGE: usize = 1000;
 /// Maximum number of answers that are read for one list. Admins also get the projects of others.
 const PAGES_MAX: usize = 100;
 /// File with the last list, in the folder with the data directories of the projects.
 const KNOWN: &str = "projects.json";
 
+/// A project of which the user is a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnProject {
     /// The id at the server.
@@ -36,7 +33,9 @@ pub struct OwnProject {
 /// The last list of a server.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownProjects {
+    /// The URL of the server.
     pub server: String,
+    /// The projects.
     pub projects: Vec<OwnProject>,
 }
 
@@ -84,13 +83,9 @@ struct FollowedProjects {
 }
 
 impl ProjectFollower {
-    /// Creates a client of `server`.
-    ///
-    /// # Errors
-    /// Errors from [`RegisteredServer::connection`].
-    pub fn new(server: &RegisteredServer) -> Result<Arc<Self>> {
-        let connection = server.connection()?;
-        Ok(Arc::new(Self { connection, state: Mutex::default(), changed: Condvar::new() }))
+    /// Creates a follower that asks over `connection`.
+    pub fn new(connection: ApiClient) -> Arc<Self> {
+        Arc::new(Self { connection, state: Mutex::default(), changed: Condvar::new() })
     }
 
     /// Starts to ask each minute, the first time in a minute.
@@ -121,14 +116,13 @@ impl ProjectFollower {
     /// # Errors
     /// `Denied` if this machine is not a device of the server any more; errors from reaching the server.
     pub fn ask(&self) -> Result<Vec<OwnProject>> {
-        let first = format!("/api/projects?limit={PAGE}");
-        let mut path = first.clone();
+        let mut cursor = None;
         let mut projects = Vec::new();
         for _ in 0..PAGES_MAX {
-            let page: ListPage<Project> = self.connection.json(Method::GET, &path, Vec::new())?;
+            let page = self.connection.projects(cursor.as_deref())?;
             projects.extend(own(page.items));
-            let Some(cursor) = page.next_cursor else { break };
-            path = format!("{first}&cursor={cursor}");
+            let Some(next) = page.next_cursor else { break };
+            cursor = Some(next);
         }
         projects.sort_by_key(|(place, _)| *place);
         Ok(projects.into_iter().map(|(_, project)| project).collect())
@@ -157,6 +151,7 @@ impl Stoppable for ProjectFollower {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use larder_messages::ListPage;
 
     #[test]
     fn only_own_projects_with_names_of_folders_are_mounted() {

@@ -3,28 +3,22 @@
 //!
 //! The server has a record of the transfer, so that its user can follow, pause and cancel it from elsewhere.
 
-mod target;
-
-use super::pause::{pause, pause_after};
-use crate::random;
-use http::Method;
-use larder_core::{DrivePath, Error, ErrorKind, Node, Result, percent};
+use super::parts::{TransferParts, pause};
+use super::target::Target;
+use crate::{ApiClient, HttpOrigin};
+use larder_core::{DrivePath, Error, ErrorKind, Node, Result};
 use larder_drive::maintenance::TaskProgress;
+use larder_messages::{NewDownload, RequestMode, TransferAction, TransferChange, TransferEntry};
 use larder_policy::retry::URGENT_CEILING;
 use larder_policy::transfer::Patience;
 use larder_policy::{Retry, TransferState};
 use larder_protocol::{Cancel, Origin};
-use larder_remote::{ApiClient, HttpOrigin};
-use larder_rest::messages::{
-    NewDownload, RequestMode, RequestedDownload, TransferAction, TransferChange, TransferEntry,
-};
 use larder_sync::Download;
 use parking_lot::{Condvar, Mutex};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
-use target::Target;
 
 /// Maximum number of rounds in which missing chunks are fetched, because some of them arrive with wrong
 /// bytes.
@@ -57,15 +51,18 @@ pub struct DownloadOptions<'a> {
     pub waits: bool,
 }
 
+/// A file that has arrived.
 #[derive(Debug)]
 pub struct DownloadedFile {
+    /// Its place on this machine.
     pub path: PathBuf,
+    /// Its size.
     pub size_bytes: u64,
     /// The number of its bytes that have come from the server.
     pub received_bytes: u64,
 }
 
-/// Downloads a file. `connect` opens a connection, and `report` gets the progress.
+/// Downloads a file. `connect` opens a connection.
 ///
 /// # Errors
 /// `NotFound`; `IsADirectory` for a folder; `Invalid` if something other than a file has the place here;
@@ -76,7 +73,7 @@ pub fn download(
     connect: &dyn Fn() -> Result<ApiClient>,
     from: &RemoteFile<'_>,
     options: DownloadOptions<'_>,
-    report: &(dyn Fn(&TaskProgress) + Sync),
+    parts: TransferParts<'_>,
 ) -> Result<DownloadedFile> {
     let path = DrivePath::parse(from.path)?;
     let name =
@@ -84,32 +81,34 @@ pub fn download(
     let connection = connect()?;
     let origin = HttpOrigin::new(connect()?, from.project);
     let mut patience = Patience::new(options.waits);
-    let show = |what: String| report(&TaskProgress { what, done: 0, total: 0, bytes: true });
+    let show = |what: String| (parts.report)(&TaskProgress { what, done: 0, total: 0, bytes: true });
     let begin = || -> Result<(Node, Download<'_>, Target, String)> {
         let node = find(&origin, &path)?;
         let head = node.head().ok_or_else(|| not_a_file(&node, &path))?;
         let download = Download::new(&origin, node.id, head)?;
         // Before the request: without a place for the file, the transfer would wait until it expires.
         let target = Target::open(options.to, name)?;
-        let address = request(&connection, from)?;
-        Ok((node, download, target, address))
+        let request_mode = Some(RequestMode::Delta);
+        let new = NewDownload { file_path: from.path.to_owned(), request_mode, ..NewDownload::default() };
+        Ok((node, download, target, connection.request_file(from.project, &new)?.download_id))
     };
-    let (node, download, target, address) = loop {
+    let (node, download, target, id) = loop {
         match begin() {
             Ok(begun) => break begun,
-            Err(error) => wait(error, &mut patience, show)?,
+            Err(error) => wait(parts, error, &mut patience, show)?,
         }
     };
     patience.moved();
     let transfer = Transfer {
         connection: &connection,
-        address,
+        project: from.project,
+        id,
         download,
         path: from.path,
         waiting: Mutex::default(),
         orders: Mutex::new(Orders { order: Order::GoOn, requests: Cancel::new() }),
         changed: Condvar::new(),
-        report,
+        parts,
     };
     let outcome = transfer.run(&target, options.connections, &mut patience);
     match outcome.and_then(|()| target.publish(node.mtime, node.mode)) {
@@ -161,27 +160,17 @@ fn not_a_file(node: &Node, path: &DrivePath) -> Error {
     Error::invalid(format!("{path} is not a regular file"))
 }
 
-/// Requests a file. The server returns the transfer of an earlier command if this device was interrupted.
-/// Returns the address of the calls about the transfer.
-fn request(connection: &ApiClient, from: &RemoteFile<'_>) -> Result<String> {
-    let project = format!("/api/projects/{}", percent::encoded(from.project));
-    let new = NewDownload {
-        file_path: from.path.to_owned(),
-        request_mode: Some(RequestMode::Delta),
-        ..NewDownload::default()
-    };
-    let body = serde_json::to_vec(&new).expect("text becomes JSON");
-    let requested: RequestedDownload =
-        connection.json(Method::POST, &format!("{project}/files/download"), body)?;
-    Ok(format!("{project}/transfers/{}", percent::encoded(&requested.download_id)))
-}
-
 /// Waits before the next attempt, if the server could not be reached. `show` gets the reason.
 ///
 /// # Errors
 /// `error`, if another attempt does not help, or the transfer waits no longer.
-fn wait(error: Error, patience: &mut Patience, show: impl FnOnce(String)) -> Result<()> {
-    if error.kind() == ErrorKind::Unavailable { pause_after(error, patience, show) } else { Err(error) }
+fn wait(
+    parts: TransferParts<'_>,
+    error: Error,
+    patience: &mut Patience,
+    show: impl FnOnce(String),
+) -> Result<()> {
+    if error.kind() == ErrorKind::Unavailable { parts.pause_after(error, patience, show) } else { Err(error) }
 }
 
 /// The user's order about the transfer, as the server reports it.
@@ -203,15 +192,15 @@ struct Orders {
 /// A download that has begun.
 struct Transfer<'a> {
     connection: &'a ApiClient,
-    /// The path of the calls about it.
-    address: String,
+    project: &'a str,
+    id: String,
     download: Download<'a>,
     path: &'a str,
     /// Why nothing moves, if the server is away.
     waiting: Mutex<Option<String>>,
     orders: Mutex<Orders>,
     changed: Condvar,
-    report: &'a (dyn Fn(&TaskProgress) + Sync),
+    parts: TransferParts<'a>,
 }
 
 impl Transfer<'_> {
@@ -255,7 +244,7 @@ impl Transfer<'_> {
                 patience.moved();
             }
             let Err(error) = outcome else { return Ok(()) };
-            wait(error, patience, |why| *self.waiting.lock() = Some(why)).map_err(|error| {
+            wait(self.parts, error, patience, |why| *self.waiting.lock() = Some(why)).map_err(|error| {
                 if error.kind() != ErrorKind::Unavailable {
                     return error;
                 }
@@ -298,7 +287,7 @@ impl Transfer<'_> {
             let is_paused = self.orders.lock().order == Order::Wait;
             let path = if is_paused { format!("Paused: {}", self.path) } else { self.path.to_owned() };
             let what = self.waiting.lock().clone().unwrap_or(path);
-            (self.report)(&TaskProgress { what, done: done_bytes, total: total_bytes, bytes: true });
+            (self.parts.report)(&TaskProgress { what, done: done_bytes, total: total_bytes, bytes: true });
             if look.is_multiple_of(LOOKS_PER_REPORT) {
                 // If the server is away, the next report follows soon.
                 let _ = self.report_progress(self.verified_bytes());
@@ -314,7 +303,7 @@ impl Transfer<'_> {
     fn report_end(&self) {
         let mut retry = Retry::new(URGENT_CEILING);
         while let Err(error) = self.report_progress(self.download.size_bytes()) {
-            let wait = retry.next_delay(random::jitter());
+            let wait = retry.next_delay((self.parts.jitter)());
             if error.kind() != ErrorKind::Unavailable || retry.failures() == LAST_REPORTS_MAX {
                 return;
             }
@@ -330,9 +319,8 @@ impl Transfer<'_> {
 
     /// Sends a report to the server, and adopts the user's order from the answer.
     fn send(&self, report: &TransferChange) -> Result<()> {
-        let body = serde_json::to_vec(report).expect("text and numbers become JSON");
         let TransferEntry { status, error_message, .. } =
-            self.connection.json(Method::PATCH, &self.address, body)?;
+            self.connection.change_transfer(self.project, &self.id, report)?;
         let order = match status {
             TransferState::Paused => Order::Wait,
             TransferState::Cancelled => Order::End("the download was cancelled".to_owned()),

@@ -1,15 +1,14 @@
 //! Times in JSON, in URLs and in headers, all in UTC.
 
-use larder_api::Failure;
-use larder_core::Timestamp;
+use larder_core::{Error, Result, Timestamp};
 
 /// Formats a time for JSON.
-pub(crate) fn rfc3339(at: Timestamp) -> String {
+pub fn rfc3339(at: Timestamp) -> String {
     in_utc(at).to_string()
 }
 
 /// Formats a time for a header. Source: RFC 9110 § 5.6.7.
-pub(crate) fn rfc9110(at: Timestamp) -> String {
+pub fn rfc9110(at: Timestamp) -> String {
     in_utc(at).strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
 }
 
@@ -20,11 +19,17 @@ fn in_utc(at: Timestamp) -> jiff::Timestamp {
 /// Parses the time in `field` of a request.
 ///
 /// # Errors
-/// 400 for other text, and for times that a timestamp cannot hold.
-pub(crate) fn parse(field: &str, text: &str) -> Result<Timestamp, Failure> {
+/// `Invalid` for other text, and for times that a timestamp cannot hold.
+pub fn parse(field: &str, text: &str) -> Result<Timestamp> {
     let at: Option<jiff::Timestamp> = text.parse().ok();
     let at = at.and_then(|at| i64::try_from(at.as_nanosecond()).ok());
-    at.map(Timestamp).ok_or_else(|| Failure::invalid(field, "expected a time such as 2027-03-20T14:00:00Z"))
+    at.map(Timestamp)
+        .ok_or_else(|| Error::invalid(format!("{field}: expected a time such as 2027-03-20T14:00:00Z")))
+}
+
+/// Does the same for a field that may be absent.
+pub fn parse_given(field: &str, text: Option<&str>) -> Result<Option<Timestamp>> {
+    text.map(|text| parse(field, text)).transpose()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Counts the calls of a device to its server: how many of each kind, how long they took, and how many
 //! failed. It changes neither the calls nor their results.
 
-use hyper::body::Bytes;
+use bytes::Bytes;
 use larder_core::{
     ChunkId, Cursor, DrivePath, DurationHistogram, KeepHeld, Name, NodeId, NodeWithXattrs, OutboxEntry,
     Result,

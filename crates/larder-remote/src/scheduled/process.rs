@@ -1,10 +1,9 @@
 //! A process that synchronises a folder: this program, as `larder sync`. So a run has the same effects as the
 //! command, and can be stopped at any time.
 
-use crate::clock::tick;
 use larder_core::{Error, Result};
 use larder_drive::{Stoppable, Worker};
-use larder_team::RunOutcome;
+use larder_messages::RunOutcome;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use serde_json::Value;
@@ -14,7 +13,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Exit code of a command that may succeed later. Source: sysexits.h, EX_TEMPFAIL.
 const EX_TEMPFAIL: i32 = 75;
@@ -137,8 +136,8 @@ impl SyncProcess {
     pub fn end(self) {
         self.stop();
         // If it still runs after this, the end of the thread kills it.
-        let until = tick().after(END_WAIT);
-        while self.lines.recv_timeout(until.since(tick())).is_ok() {}
+        let until = Instant::now() + END_WAIT;
+        while self.lines.recv_timeout(until.saturating_duration_since(Instant::now())).is_ok() {}
     }
 }
 

@@ -1,11 +1,11 @@
 //! Registers this machine on a page that the user opens in a browser. So people can log in here as they do
 //! there, also with a provider and without a password. Source: Nextcloud, "Login flow v2".
 
-use super::pause::pause;
+use crate::ApiClient;
+use crate::transfer::pause;
 use http::header;
+use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result};
-use larder_remote::ApiClient;
-use openidconnect::url::form_urlencoded::Serializer;
 use serde::Deserialize;
 use std::time::{Duration, Instant};
 
@@ -46,21 +46,19 @@ pub struct NewCredentials {
 ///
 /// # Errors
 /// `Unavailable` if the user does not agree in time; errors from reaching the server.
-pub fn register(
+pub fn register_in_browser(
     connection: &ApiClient,
     device: &str,
     present: Option<&str>,
     show: impl FnOnce(&str),
 ) -> Result<NewCredentials> {
     let fields = [(header::CONTENT_TYPE, "application/x-www-form-urlencoded")];
-    let form =
-        |pairs: &[(&str, &str)]| Serializer::new(String::new()).extend_pairs(pairs).finish().into_bytes();
-    let asked = [("device", device), ("replaces", present.unwrap_or_default())];
-    let begun: LogInFlow = connection.post(BEGIN, &fields, form(&asked))?;
+    let asked = format!("device={}&replaces={}", encoded(device), encoded(present.unwrap_or_default()));
+    let begun: LogInFlow = connection.post(BEGIN, &fields, asked.into_bytes())?;
     show(&begun.login);
     let deadline = Instant::now() + LIMIT;
     while Instant::now() < deadline {
-        match connection.post(POLL, &fields, form(&[("token", begun.poll.token.as_str())])) {
+        match connection.post(POLL, &fields, format!("token={}", encoded(&begun.poll.token)).into_bytes()) {
             // Until the user has agreed, the answer is not one of the API.
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Invalid) => {
                 pause(PERIOD)
