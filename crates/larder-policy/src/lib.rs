@@ -38,4 +38,6 @@ pub use server_outage::{ReadWait, ServerOutage};
 pub use throttle::{LimitLevel, StreamClass, Throttle, ThrottleStep, Ticket};
 pub use tick::Tick;
 pub use timetable::{Direction, Timetable, WeekMinute};
-pub use transfer::{FileTransfer, TransferMeter, TransferSource, TransferState};
+pub use transfer::{
+    Amount, FileTransfer, TransferMeter, TransferProgress, TransferScope, TransferSource, TransferState,
+};

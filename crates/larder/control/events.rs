@@ -7,7 +7,7 @@
 use super::fetches::{self, TransferAnswer};
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{DrivePath, Name, NodeId, Result};
-use larder_drive::fetch::FetchProgress;
+use larder_drive::fetch::FileFetch;
 use larder_drive::{Door, Drive};
 use larder_policy::NetworkMode;
 use larder_store::CatalogChange;
@@ -171,7 +171,7 @@ fn changed(drive: &Drive, top: &DrivePath, door: Door, change: &CatalogChange) -
 /// The state of transfers that was reported last.
 #[derive(Default)]
 struct ReportedState {
-    fetches: HashMap<NodeId, FetchProgress>,
+    fetches: HashMap<NodeId, FileFetch>,
     push: Option<PushEvent>,
     link: Option<NetworkMode>,
 }
@@ -180,7 +180,7 @@ impl ReportedState {
     /// Returns the state at the start. Fetches that ended earlier are not news.
     fn read(opened: &OpenDrive, top: &DrivePath) -> Self {
         let mut files = fetches::below(&opened.drive, top).unwrap_or_default();
-        files.retain(|file| file.state.has_ended());
+        files.retain(|file| file.progress.state.has_ended());
         let fetches = files.into_iter().map(|file| (file.node, file)).collect();
         Self { fetches, ..Self::default() }
     }

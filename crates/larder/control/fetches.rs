@@ -1,14 +1,13 @@
 //! Implements `fetch`, `pause`, `resume` and `cancel`, and the part of `status` that shows fetches. `Fetch`
 //! of `larder-drive` does the work. Only the drive of a mirror has one.
 
-use super::protocol::TransferScope;
 use larder_core::{DrivePath, Error, NodeId, Result};
-use larder_drive::fetch::{self, FetchOrder, FetchProgress, FetchReason, Switches};
+use larder_drive::fetch::{FetchOrder, FetchReason, FetchSummary, FileFetch, Switches};
 use larder_drive::{Drive, Fetch};
 use larder_messages::FileProgress;
 use larder_policy::plan::Priority;
 use larder_policy::transfer::percent_of;
-use larder_policy::{Direction, TransferState};
+use larder_policy::{TransferProgress, TransferScope, TransferState};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;
@@ -28,18 +27,11 @@ fn fetching<'a>(drive: &'a Drive, path: &str) -> Result<&'a Fetch> {
 }
 
 /// The answer to `larder fetch`.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Serialize)]
 pub struct FetchAnswer {
-    pub path: String,
-    /// Files that will be fetched.
-    pub files: u64,
-    /// The number of their bytes that are missing.
-    pub missing_bytes: u64,
-    /// Files of which nothing is missing.
-    pub here_files: u64,
-    /// Bytes that are here already.
-    pub here_bytes: u64,
+    path: String,
+    #[serde(flatten)]
+    summary: FetchSummary,
 }
 
 /// The answer to `larder pause`, `resume` and `cancel`.
@@ -84,36 +76,24 @@ pub struct FetchesLeft {
 }
 
 impl FetchesLeft {
-    fn from_files(files: &[FetchProgress]) -> Self {
+    fn from_files(files: &[FileFetch]) -> Self {
         let mut all = Self::default();
-        for file in files.iter().filter(|file| !file.state.has_ended()) {
+        for file in files.iter().map(|file| file.progress).filter(|file| !file.state.has_ended()) {
             all.files += 1;
-            all.left_bytes += file.total.bytes.saturating_sub(file.done.bytes);
+            all.left_bytes += file.left_bytes();
             all.speed_bytes_per_s += file.speed_bytes_per_s as u64;
         }
         Self { left_s: all.left_bytes.checked_div(all.speed_bytes_per_s), ..all }
     }
 }
 
-/// Returns the word for the state of a fetch, for users and for other programs.
-pub fn word(state: TransferState) -> &'static str {
-    match state {
-        TransferState::InProgress => "active",
-        TransferState::Pending => "queued",
-        TransferState::Paused => "paused",
-        TransferState::Failed => "failed",
-        TransferState::Cancelled => "cancelled",
-        TransferState::Completed => "done",
-    }
-}
-
 fn write_word<S: Serializer>(state: &TransferState, to: S) -> std::result::Result<S::Ok, S::Error> {
-    to.serialize_str(word(*state))
+    to.serialize_str(state.word())
 }
 
 fn read_word<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<TransferState, D::Error> {
     let read = String::deserialize(from)?;
-    let known = TransferState::ALL.into_iter().find(|state| word(*state) == read);
+    let known = TransferState::ALL.into_iter().find(|state| state.word() == read);
     known.ok_or_else(|| D::Error::custom(format!("unknown state of a fetch: {read}")))
 }
 
@@ -185,57 +165,38 @@ pub struct FetchOptions {
 }
 
 /// Requests the fetch of a file, or of all files in a folder.
-///
-/// # Errors
-/// Errors from resolving the path and from [`Fetch::ask`].
 pub fn fetch(drive: &Drive, path: &DrivePath, how: FetchOptions) -> Result<FetchAnswer> {
     let FetchOptions { priority, ttl, limit_bytes_per_s } = how;
     let fetch = fetching(drive, &path.to_string())?;
     let node = drive.resolve(path)?;
-    let asked = fetch.ask(node.id, Priority::new(priority)?, ttl, limit_bytes_per_s)?;
-    Ok(FetchAnswer {
-        path: path.to_string(),
-        files: asked.files,
-        missing_bytes: asked.missing_bytes,
-        here_files: asked.here_files,
-        here_bytes: asked.here_bytes,
-    })
+    let summary = fetch.ask(node.id, Priority::new(priority)?, ttl, limit_bytes_per_s)?;
+    Ok(FetchAnswer { path: path.to_string(), summary })
 }
 
 /// Pauses, resumes or cancels transfers.
-///
-/// # Errors
-/// Errors from resolving the path and from [`Fetch::order`].
-pub fn order(drive: &Drive, order: FetchOrder, scope: TransferScope) -> Result<OrderAnswer> {
+pub fn order(drive: &Drive, order: FetchOrder, scope: TransferScope<Vec<u8>>) -> Result<OrderAnswer> {
     let fetch = fetching(drive, "the drive")?;
-    let scope = match scope {
-        TransferScope::Path(path) => fetch::FetchScope::Below(drive.resolve(&DrivePath::parse(path)?)?.id),
-        TransferScope::All => fetch::FetchScope::All,
-        TransferScope::Down => fetch::FetchScope::Direction(Direction::Down),
-        TransferScope::Up => fetch::FetchScope::Direction(Direction::Up),
-    };
+    let scope = scope.try_map(|path| drive.resolve(&DrivePath::parse(path)?).map(|node| node.id))?;
     Ok(OrderAnswer { files: fetch.order(order, scope)? as u64, data: None })
 }
 
 /// Returns the fetches at and below `top`; `None` if the drive mirrors no server.
-pub fn transfers(drive: &Drive, top: NodeId) -> Result<Option<Transfers>> {
-    let Some(fetch) = drive.fetching() else { return Ok(None) };
-    let report = fetch.report((top != NodeId::ROOT).then_some(top))?;
+pub fn transfers(drive: &Drive, top: NodeId) -> Option<Transfers> {
+    let report = drive.fetching()?.report(top);
     let more = report.files.len().saturating_sub(LISTED_MAX);
-    Ok(Some(Transfers {
+    Some(Transfers {
         fetches: report.files.iter().take(LISTED_MAX).map(|file| progress(drive, file)).collect(),
         fetches_more: (more > 0).then_some(more),
         fetches_left: FetchesLeft::from_files(&report.files),
         paused: report.paused,
         wrong_chunks: report.wrong_chunks,
-    }))
+    })
 }
 
 /// Returns the fetches at and below `top`.
-pub fn below(drive: &Drive, top: &DrivePath) -> Result<Vec<FetchProgress>> {
+pub fn below(drive: &Drive, top: &DrivePath) -> Result<Vec<FileFetch>> {
     let Some(fetch) = drive.fetching() else { return Ok(Vec::new()) };
-    let top = if top.is_root() { None } else { Some(drive.resolve(top)?.id) };
-    Ok(fetch.report(top)?.files)
+    Ok(fetch.report(drive.resolve(top)?.id).files)
 }
 
 /// Returns the causes of the fetches at and below `top`, newest first. Files that are hidden now are listed
@@ -269,23 +230,24 @@ pub fn causes(drive: &Drive, top: &DrivePath) -> Result<Vec<CauseAnswer>> {
     Ok(causes.collect())
 }
 
-pub fn progress(drive: &Drive, file: &FetchProgress) -> TransferAnswer {
+pub fn progress(drive: &Drive, file: &FileFetch) -> TransferAnswer {
     let path = drive.path_of(file.node);
     let path = path.map_or_else(|_| format!("node {}", file.node), |path| path.to_string());
-    let speed_bytes_per_s = file.speed_bytes_per_s as u64;
+    let TransferProgress { state, done, total, speed_bytes_per_s } = file.progress;
+    let speed_bytes_per_s = speed_bytes_per_s as u64;
     TransferAnswer {
-        older: FileProgress::new(&path, file.done.bytes, file.total.bytes, speed_bytes_per_s),
+        older: FileProgress::new(&path, done.bytes, total.bytes, speed_bytes_per_s),
         path,
-        state: file.state,
+        state,
         priority: (file.priority > 0).then_some(file.priority),
         pinned: file.priority == 0,
-        done_bytes: file.done.bytes,
-        total_bytes: file.total.bytes,
-        done_chunks: file.done.chunks,
-        total_chunks: (file.total.chunks > 0).then_some(file.total.chunks),
-        percent: percent_of(file.done.bytes, file.total.bytes),
+        done_bytes: done.bytes,
+        total_bytes: total.bytes,
+        done_chunks: done.chunks,
+        total_chunks: (total.chunks > 0).then_some(total.chunks),
+        percent: percent_of(done.bytes, total.bytes),
         speed_bytes_per_s,
-        left_s: file.left.map(|left| left.as_secs()),
+        left_s: file.progress.left().map(|left| left.as_secs()),
         ttl_s: file.ttl.map(|ttl| ttl.as_secs_f64()),
         limit_bytes_per_s: file.limit_bytes_per_s,
         why: file.why.clone(),

@@ -12,6 +12,7 @@ use larder_drive::maintenance::TaskProgress;
 use larder_http::bandwidth::accounts::LimitedAccount;
 use larder_http::bandwidth::limit_table::LimitTexts;
 use larder_policy::NetworkMode;
+use larder_policy::TransferScope;
 use larder_policy::rules::RulesChange;
 use larder_rest::RestCall;
 use larder_sync::UnsentFiles;
@@ -61,7 +62,7 @@ pub enum ControlRequest {
         /// The action.
         order: FetchOrder,
         /// The transfers that it applies to.
-        scope: TransferScope,
+        scope: TransferScope<Vec<u8>>,
     },
     /// List the conflicts at and below a path, or resolve one.
     Conflicts {
@@ -164,20 +165,6 @@ impl From<StoreRequest> for ControlRequest {
     fn from(request: StoreRequest) -> Self {
         ControlRequest::Store(request)
     }
-}
-
-/// The transfers that a [`FetchOrder`] applies to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum TransferScope {
-    /// A file, or all files in a folder: a path in the drive.
-    Path(Vec<u8>),
-    /// All transfers.
-    All,
-    /// All fetches.
-    Down,
-    /// All transfers to the server.
-    Up,
 }
 
 /// The answer to a request about a mount.

@@ -244,7 +244,7 @@ impl Operator {
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
             limits: self.limits(None)?,
-            transfers: fetches::transfers(self.drive(), NodeId::ROOT)?,
+            transfers: fetches::transfers(self.drive(), NodeId::ROOT),
         })
     }
 
@@ -346,7 +346,7 @@ impl Operator {
                 drive.history().versions(path)?.last().map_or(0, |last| last.number)
             },
             locks: locks.collect(),
-            transfers: fetches::transfers(drive, node.id)?,
+            transfers: fetches::transfers(drive, node.id),
             node: NodeAnswer::from_node(&node),
         })))
     }

@@ -6,12 +6,13 @@ use crate::control::handlers::Operator;
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
 use larder_core::{DrivePath, Error, NodeId, Result};
-use larder_drive::fetch::{FetchOrder, FetchProgress, FetchScope, Switches};
+use larder_drive::fetch::{FetchOrder, FileFetch, Switches};
 use larder_drive::{Drive, Fetch};
 use larder_messages::{
     DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, REPORTED_MAX, REPORTED_TEXT_MAX_BYTES,
     ReportedConflict, ReportedFetch,
 };
+use larder_policy::TransferScope;
 use larder_sync::conflict::{ConflictPaths, Keep};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -71,8 +72,8 @@ impl MirroredProject<'_> {
     fn report(&self, number: u64) -> Result<DeviceReport> {
         let drive = &*self.opened.drive;
         let conflicts = self.sync.mirror().conflicts_below(drive, &DrivePath::default())?;
-        let mut fetches = self.fetch.report(None)?;
-        fetches.files.retain(|file| !file.state.has_ended());
+        let mut fetches = self.fetch.report(NodeId::ROOT);
+        fetches.files.retain(|file| !file.progress.state.has_ended());
         Ok(DeviceReport {
             number,
             system: system(&std::fs::read_to_string(OS_RELEASE).unwrap_or_default()).to_owned(),
@@ -97,7 +98,7 @@ impl MirroredProject<'_> {
         let path = || file.map_or_else(|| Ok(DrivePath::default()), |file| self.opened.drive.path_of(file));
         let settle = |keep| conflicts::resolve(self.opened, &path()?, keep).map(drop);
         let switch = |order| {
-            self.fetch.order(order, file.map_or(FetchScope::All, FetchScope::Below))?;
+            self.fetch.order(order, file.map_or(TransferScope::All, TransferScope::Only))?;
             // The resumed transfers may include some to the server.
             self.sync.pusher.retry_now();
             Ok(())
@@ -123,15 +124,15 @@ fn conflict(paths: &ConflictPaths) -> Option<ReportedConflict> {
     Some(ReportedConflict { id, path: path_text(&paths.theirs)?, copy: path_text(&paths.ours)? })
 }
 
-fn fetch(drive: &Drive, file: &FetchProgress) -> Option<ReportedFetch> {
+fn fetch(drive: &Drive, file: &FileFetch) -> Option<ReportedFetch> {
     Some(ReportedFetch {
         id: file.node.to_string(),
         path: path_text(&drive.path_of(file.node).ok()?)?,
-        status: file.state,
+        status: file.progress.state,
         pinned: file.priority == 0,
-        bytes_transferred: file.done.bytes,
-        total_bytes: file.total.bytes,
-        speed_bytes_per_sec: file.speed_bytes_per_s as u64,
+        bytes_transferred: file.progress.done.bytes,
+        total_bytes: file.progress.total.bytes,
+        speed_bytes_per_sec: file.progress.speed_bytes_per_s as u64,
     })
 }
 

@@ -1,8 +1,8 @@
 //! Carries out the calls that the planner starts: verifies each chunk, answers the reads that wait for it,
 //! and stores it. Chunks that follow one another quickly are stored together, because that takes less time.
 
-use super::FetchState;
 use super::scheduler::Call;
+use super::{FetchReason, FetchState};
 use crate::components::jitter;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId};
@@ -49,7 +49,7 @@ impl FetchState {
             next = at + 1;
             let Some(body) = self.verified(call, at, body) else { return Ok(()) };
             let (request, id) = call.parts[at];
-            self.unstored.lock().push((id, body.clone()));
+            self.prefetch_buffer.insert_unstored(id, body.clone());
             self.hand_over(call.of, &id, &body, lease.is_some());
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
@@ -107,7 +107,7 @@ impl FetchState {
             // If not all could be stored, perhaps some can.
             let put = |lease| if are_stored { Ok(()) } else { self.chunks.put(lease, &id, &body).map(drop) };
             let stored = lease.map(put).transpose();
-            self.unstored.lock().retain(|(other, _)| *other != id);
+            self.prefetch_buffer.remove_unstored(&id);
             let (event, error) = match stored {
                 Ok(Some(())) => (PlannerEvent::Arrived(request), None),
                 Ok(None) => (PlannerEvent::NotStored(request, ErrorKind::Unsupported), None),
@@ -139,7 +139,7 @@ impl FetchState {
             Some(_) => usize::MAX,
         };
         self.prefetch_buffer.add(id, body, unread_bytes);
-        let why = Self::why(&scheduler.requested, of, reader.and_then(|reader| reader.program));
+        let why = FetchReason::new(&scheduler.requested, of, reader.and_then(|reader| reader.program));
         self.causes.lock().note(of, why, body.len() as u64, self.clock.now());
         self.answer(&mut scheduler);
     }

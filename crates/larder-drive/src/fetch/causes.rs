@@ -3,7 +3,7 @@
 
 use super::reading_program::Program;
 use super::requested_files::RequestedFiles;
-use super::{Fetch, FetchState, pinned_files};
+use super::{Fetch, pinned_files};
 use larder_core::{NodeId, Timestamp};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,6 +22,19 @@ pub enum FetchReason {
     Pinned,
     /// The device needed it: neither a reading process nor a request is known.
     Own,
+}
+
+impl FetchReason {
+    /// Returns why a chunk of `of` is fetched: its reader, else the request for the file.
+    pub(super) fn new(requested: &RequestedFiles, of: NodeId, reader: Option<Arc<Program>>) -> Self {
+        let file = requested.get(of);
+        match (reader, file.map(|file| file.transfer.priority)) {
+            (Some(program), _) => FetchReason::Read(program),
+            (None, Some(pinned_files::PRIORITY)) => FetchReason::Pinned,
+            (None, Some(_)) => FetchReason::Asked,
+            (None, None) => FetchReason::Own,
+        }
+    }
 }
 
 /// The bytes fetched of one file for one reason.
@@ -69,19 +82,6 @@ impl Fetch {
     /// Returns the latest causes, the newest first.
     pub fn causes(&self) -> Vec<Cause> {
         self.shared.causes.lock().latest.iter().rev().cloned().collect()
-    }
-}
-
-impl FetchState {
-    /// Returns why a chunk of `of` is fetched: its reader, else the request for the file.
-    pub(super) fn why(requested: &RequestedFiles, of: NodeId, reader: Option<Arc<Program>>) -> FetchReason {
-        let file = requested.files.get(&of).filter(|file| !file.phase.has_ended());
-        match (reader, file.map(|file| file.transfer.priority)) {
-            (Some(program), _) => FetchReason::Read(program),
-            (None, Some(pinned_files::PRIORITY)) => FetchReason::Pinned,
-            (None, Some(_)) => FetchReason::Asked,
-            (None, None) => FetchReason::Own,
-        }
     }
 }
 

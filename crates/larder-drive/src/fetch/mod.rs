@@ -37,9 +37,9 @@ mod scheduler;
 mod source;
 
 pub use causes::{Cause, FetchReason};
-pub use orders::{FILES_MAX, FetchOrder, FetchScope, FetchSummary, SendingTimes};
+pub use orders::{FILES_MAX, FetchOrder, FetchSummary, SendingTimes};
 pub use pinned_files::Pinned;
-pub use progress::{FetchCounts, FetchProgress, Report};
+pub use progress::{FetchCounts, FileFetch, Report};
 pub(crate) use reader::{Chunks, MissingChunks};
 pub(crate) use readers::Bodies;
 pub use reading_program::{INDEXERS, Program, ReadContext, Threads};
@@ -49,20 +49,20 @@ pub(crate) use residency::{PAGE_BYTES, page_here, residency_of};
 pub use source::ChunkSource;
 
 use crate::{Clock, DriveParts, Stoppable, Worker};
-use bytes::Bytes;
 use causes::Causes;
 use idle_threads::IdleThreads;
-use larder_core::{ChunkId, Error, Result, Stop};
+use larder_core::{Error, Result, Stop};
 use larder_policy::Tick;
 use larder_policy::plan::IN_FLIGHT_MAX;
 use larder_protocol::Origin;
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::{Condvar, Mutex, RwLock};
 use prefetch_buffer::PrefetchBuffer;
+use records::RecordWriter;
 use scheduler::Scheduler;
 use source::ServerChunks;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::AtomicU32;
 use std::time::{Duration, Instant};
 
 /// Chunks requested in one call: about 8 MiB.
@@ -90,25 +90,20 @@ struct FetchState {
     source: Arc<dyn ChunkSource>,
     chunks: Arc<dyn ChunkStore>,
     prefetch_buffer: PrefetchBuffer,
-    /// The chunks that are not stored yet, about a MiB for each call. They already count as being on this
-    /// device, because a program may have read them.
-    unstored: Mutex<Vec<(ChunkId, Bytes)>>,
     /// The number of chunks in a row that followed one another quickly.
     quick_chunks: AtomicU32,
     catalog: Arc<dyn Catalog>,
     clock: Clock,
     random: fn(&mut [u8]),
-    settings: FetchSettings,
-    /// The present value of [`FetchSettings::pause_holds_readers`], which may change.
-    holds_readers: AtomicBool,
+    /// Time limit for a read that waits for the server.
+    deadline: Duration,
     started: Instant,
     scheduler: Mutex<Scheduler>,
     /// Programs that read only chunks on this device; nothing is fetched for them.
     indexers: RwLock<Vec<String>>,
     sending_times: RwLock<SendingTimes>,
     causes: Mutex<Causes>,
-    /// Serialises changes of the records of requested files. Lock order: taken before `scheduler`.
-    records_lock: Mutex<()>,
+    records: RecordWriter,
     /// The threads that wait for a call.
     idle: IdleThreads,
     /// Signalled when the planner or a read has to end earlier than expected.
@@ -127,32 +122,27 @@ impl Fetch {
     }
 
     /// Does the same for chunks from another source than a server.
-    ///
-    /// # Errors
-    /// Same as [`Fetch::start`].
     pub fn start_from(
         source: Arc<dyn ChunkSource>,
         parts: &DriveParts,
         settings: FetchSettings,
     ) -> Result<Self> {
-        let scheduler = Scheduler::new(&settings, records::load(&*parts.catalog)?.into());
+        let scheduler = Scheduler::new(settings, records::load(&*parts.catalog)?.into());
         let shared = Arc::new(FetchState {
             source,
             chunks: parts.chunks.clone(),
             prefetch_buffer: PrefetchBuffer::default(),
-            unstored: Mutex::default(),
             quick_chunks: AtomicU32::new(0),
             catalog: parts.catalog.clone(),
             clock: parts.clock.clone(),
             random: parts.random,
-            holds_readers: AtomicBool::new(settings.pause_holds_readers),
-            settings,
+            deadline: settings.deadline,
             started: Instant::now(),
             scheduler: Mutex::new(scheduler),
             indexers: RwLock::new(INDEXERS.map(str::to_owned).to_vec()),
             sending_times: RwLock::new(Box::new(|| None)),
             causes: Mutex::default(),
-            records_lock: Mutex::new(()),
+            records: RecordWriter::new(parts),
             idle: IdleThreads::default(),
             timer_cv: Condvar::new(),
             feed_cv: Condvar::new(),

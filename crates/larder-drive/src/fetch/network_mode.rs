@@ -4,7 +4,6 @@
 use super::Fetch;
 use larder_policy::NetworkMode;
 use larder_policy::plan::PlannerEvent;
-use std::sync::atomic::Ordering;
 
 impl Fetch {
     /// Sets the network mode. Readers that wait for the server when it goes offline get an error at once.
@@ -23,9 +22,7 @@ impl Fetch {
             (true, None) => scheduler.dispatch(now, PlannerEvent::Online),
             _ => {}
         }
-        // A pause by the user may block readers too; a metered network never does.
-        let holds_readers = shared.holds_readers.load(Ordering::Relaxed) && mode != NetworkMode::Metered;
-        scheduler.set_pause_holds_readers(now, &shared.settings, holds_readers);
+        scheduler.apply_settings(now);
         scheduler.hold_fetches(now);
         shared.pump(&mut scheduler, None);
         shared.feed_cv.notify_one();
@@ -38,7 +35,7 @@ impl Fetch {
         let mut scheduler = shared.scheduler.lock();
         let now = shared.now();
         let outage = scheduler.outage.update(now, shared.source.received());
-        outage.note_unreachable(now, is_first, shared.settings.deadline);
+        outage.note_unreachable(now, is_first, shared.deadline);
     }
 
     /// Sets whether reads of a file wait while its fetch is paused. Applies to present readers too.
@@ -46,9 +43,8 @@ impl Fetch {
         let shared = &*self.shared;
         let now = shared.now();
         let mut scheduler = shared.scheduler.lock();
-        shared.holds_readers.store(holds, Ordering::Relaxed);
-        let holds_now = holds && scheduler.network_mode != NetworkMode::Metered;
-        scheduler.set_pause_holds_readers(now, &shared.settings, holds_now);
+        scheduler.settings.pause_holds_readers = holds;
+        scheduler.apply_settings(now);
         let files = scheduler.requested.files.keys().copied();
         let paused: Vec<_> = files.filter(|file| scheduler.requested.is_held(*file)).collect();
         for file in paused {

@@ -39,14 +39,14 @@ impl FetchState {
 
     /// Deletes the records of files that ended.
     fn forget(&self) {
-        let _one = self.records_lock.lock();
+        let _one = self.records.lock();
         let ended = {
             let requested = &mut self.scheduler.lock().requested;
             let mut ended = std::mem::take(&mut requested.stale_records);
-            ended.retain(|id| requested.files.get(id).is_none_or(|file| file.phase.has_ended()));
+            ended.retain(|id| requested.get(*id).is_none());
             ended
         };
-        if let Err(error) = self.store_records(ended.iter().map(|id| records::of_file(*id, None)).collect()) {
+        if let Err(error) = self.records.store(ended.iter().map(|id| records::of_file(*id, None)).collect()) {
             tracing::warn!(%error, "deleting the records of finished fetches failed");
         }
     }
@@ -74,7 +74,7 @@ impl FetchState {
                     ErrorKind::NotFound => "the file no longer exists".to_owned(),
                     _ => error.to_string(),
                 };
-                return scheduler.requested.enter(id, Phase::Failed(why), now);
+                return scheduler.requested.enter(id, Phase::failed(why), now);
             }
         };
         file.known = Some((found.total, found.here));

@@ -17,7 +17,12 @@ const READ_MAX: usize = 8;
 
 /// Chunks that have arrived and that readers still need.
 #[derive(Default)]
-pub(super) struct PrefetchBuffer(Mutex<BufferedChunks>);
+pub(super) struct PrefetchBuffer {
+    buffered: Mutex<BufferedChunks>,
+    /// The chunks that are not stored yet, about a MiB for each call. They already count as being on this
+    /// device, because a program may have read them.
+    unstored: Mutex<Vec<(ChunkId, Bytes)>>,
+}
 
 #[derive(Default)]
 struct BufferedChunks {
@@ -39,7 +44,7 @@ impl PrefetchBuffer {
     /// Adds a chunk of which readers still need `unread_bytes`. With `usize::MAX`, it stays while there is
     /// room.
     pub(super) fn add(&self, id: &ChunkId, body: &Bytes, unread_bytes: usize) {
-        let state = &mut *self.0.lock();
+        let state = &mut *self.buffered.lock();
         if state.chunks.contains_key(id) {
             return;
         }
@@ -60,7 +65,30 @@ impl PrefetchBuffer {
 
     /// Returns a chunk of which `bytes` are read now, or all of it if it is shorter.
     pub(super) fn take(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
-        let state = &mut *self.0.lock();
+        // The buffer may have dropped a chunk that is not stored yet, because it waits for the next one of
+        // its call. If the server is silent, that takes long.
+        self.take_buffered(id, bytes).or_else(|| {
+            let unstored = self.unstored.lock();
+            unstored.iter().find(|(other, _)| other == id).map(|(_, body)| body.clone())
+        })
+    }
+
+    /// Holds a chunk in any case, until [`PrefetchBuffer::remove_unstored`].
+    pub(super) fn insert_unstored(&self, id: ChunkId, body: Bytes) {
+        self.unstored.lock().push((id, body));
+    }
+
+    pub(super) fn remove_unstored(&self, id: &ChunkId) {
+        self.unstored.lock().retain(|(other, _)| other != id);
+    }
+
+    /// Returns the chunks that have arrived and are not stored yet.
+    pub(super) fn unstored(&self) -> Vec<ChunkId> {
+        self.unstored.lock().iter().map(|(id, _)| *id).collect()
+    }
+
+    fn take_buffered(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
+        let state = &mut *self.buffered.lock();
         let chunk = state.chunks.get_mut(id)?;
         let body = chunk.body.clone();
         let was_unread = chunk.unread_bytes > 0;
@@ -110,9 +138,9 @@ mod tests {
         }
         let kept = |(id, _): &&(ChunkId, Bytes)| buffer.take(id, 0).is_some();
         assert_eq!(chunks.iter().filter(kept).count(), READ_MAX);
-        assert_eq!(buffer.0.lock().bytes, READ_MAX * 1000);
+        assert_eq!(buffer.buffered.lock().bytes, READ_MAX * 1000);
         (100..200).map(|number| chunk(number, 1000)).for_each(|(id, body)| buffer.add(&id, &body, 0));
-        assert_eq!(buffer.0.lock().bytes, READ_MAX * 1000, "those that no reader needs go first");
+        assert_eq!(buffer.buffered.lock().bytes, READ_MAX * 1000, "those that no reader needs go first");
     }
 
     #[test]
@@ -130,7 +158,7 @@ mod tests {
         let buffer = PrefetchBuffer::default();
         let chunks: Vec<_> = (0..40).map(|number| chunk(number, 1 << 20)).collect();
         chunks.iter().for_each(|(id, body)| buffer.add(id, body, body.len()));
-        let state = buffer.0.lock();
+        let state = buffer.buffered.lock();
         assert_eq!((state.bytes, state.chunks.len(), state.by_age.len()), (KEPT_MAX_BYTES, 32, 32));
         assert!(!state.chunks.contains_key(&chunks[7].0) && state.chunks.contains_key(&chunks[8].0));
     }

@@ -5,16 +5,14 @@
 
 use super::readers::{Bodies, ReadCallback, Reader, WaitingRead};
 use super::reading_program::{Program, ReadContext};
-use super::requested_files::RequestedFiles;
 use super::scheduler::Scheduler;
 use super::{Fetch, FetchState, ending};
 use bytes::Bytes;
 use larder_core::{ChunkId, DrivePath, Error, NodeId, Result, chunker};
-use larder_policy::plan::{Amount, PauseScope, PlannerEvent, TransferRequest, Urgency};
+use larder_policy::plan::{PlannerEvent, TransferRequest, Urgency};
 use larder_policy::retry::URGENT_CEILING;
-use larder_policy::{ReadWait, Tick};
+use larder_policy::{Amount, ReadWait, Tick, TransferScope};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Maximum number of chunks fetched ahead at a time; hints beyond it are dropped.
@@ -81,9 +79,6 @@ impl Fetch {
     }
 
     /// Does the same as [`Fetch::request`], and waits for the chunks.
-    ///
-    /// # Errors
-    /// Same as [`Fetch::request`].
     pub(crate) fn wait_for(&self, wanted: MissingChunks) -> Result<Bodies> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         // Sending fails only if this thread has panicked.
@@ -92,9 +87,6 @@ impl Fetch {
     }
 
     /// Fetches chunk `id`, which the content of file `of` contains.
-    ///
-    /// # Errors
-    /// Same as [`Fetch::request`].
     pub(crate) fn chunk(&self, of: NodeId, id: &ChunkId) -> Result<Bytes> {
         let mut bodies = self.wait_for(MissingChunks::new(of, vec![(*id, SIZE_BYTES)]))?;
         Ok(bodies.remove(id).expect("a read gets all of its chunks"))
@@ -137,27 +129,16 @@ impl Fetch {
 
     /// Returns the chunks that have arrived and are not stored yet.
     pub(crate) fn unstored(&self) -> Vec<ChunkId> {
-        self.shared.unstored.lock().iter().map(|(id, _)| *id).collect()
+        self.shared.prefetch_buffer.unstored()
     }
 
     /// Returns a chunk that has just arrived, if it is still in memory. `bytes` of it are read now.
     pub(crate) fn arrived(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
-        self.shared.arrived(id, bytes)
+        self.shared.prefetch_buffer.take(id, bytes)
     }
 }
 
 impl FetchState {
-    /// Does the same as [`Fetch::arrived`].
-    fn arrived(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
-        // The buffer may have dropped a chunk that is not stored yet, because it waits for the next one of
-        // its call. If the server is silent, that takes long.
-        let unstored = || {
-            let unstored = self.unstored.lock();
-            unstored.iter().find(|(other, _)| other == id).map(|(_, body)| body.clone())
-        };
-        self.prefetch_buffer.take(id, bytes).or_else(unstored)
-    }
-
     /// Returns the process that reads, if it is known.
     ///
     /// # Errors
@@ -187,7 +168,7 @@ impl FetchState {
 
     /// Returns when a read ends that waits for a chunk from now on.
     pub(super) fn latest(&self) -> Tick {
-        self.now().after(self.settings.deadline)
+        self.now().after(self.deadline)
     }
 
     /// Returns the process of a read that begins now, and its deadline.
@@ -225,7 +206,7 @@ impl FetchState {
         let mut bodies = Bodies::new();
         // Some may have arrived since the caller looked.
         chunks.retain(|(id, _)| {
-            let body = self.arrived(id, 0);
+            let body = self.prefetch_buffer.take(id, 0);
             let is_missing = body.is_none();
             bodies.extend(body.map(|body| (*id, body)));
             is_missing
@@ -253,8 +234,8 @@ impl FetchState {
             Ok(job) => {
                 let waiting = WaitingRead { deadline, latest, bodies, answer };
                 scheduler.readers.add(job, reader.clone(), missing, Some(waiting));
-                if self.holds(&scheduler.requested, reader.of) {
-                    scheduler.dispatch(now, PlannerEvent::Pause(PauseScope::Job(job)));
+                if scheduler.holds_readers_of(reader.of) {
+                    scheduler.dispatch(now, PlannerEvent::Pause(TransferScope::Only(job)));
                 }
             }
             Err(error) => scheduler.readers.answer(answer, Err(error)),
@@ -262,9 +243,9 @@ impl FetchState {
     }
 
     fn begin_ahead(&self, scheduler: &mut Scheduler, reader: Reader, mut soon: Chunks) {
-        soon.retain(|(id, _)| self.arrived(id, 0).is_none());
+        soon.retain(|(id, _)| self.prefetch_buffer.take(id, 0).is_none());
         soon.truncate(AHEAD_MAX.saturating_sub(scheduler.readers.ahead()));
-        if soon.is_empty() || self.holds(&scheduler.requested, reader.of) {
+        if soon.is_empty() || scheduler.holds_readers_of(reader.of) {
             return;
         }
         let now = self.now();
@@ -282,10 +263,5 @@ impl FetchState {
         if let Ok(job) = scheduler.transfer(now, transfer) {
             scheduler.readers.add(job, reader, missing, None);
         }
-    }
-
-    /// Returns true if reads of file `of` have to wait because its fetch is paused.
-    fn holds(&self, requested: &RequestedFiles, of: NodeId) -> bool {
-        self.holds_readers.load(Ordering::Relaxed) && requested.is_held(of)
     }
 }

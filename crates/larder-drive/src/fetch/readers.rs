@@ -5,8 +5,8 @@
 use super::reading_program::{Program, ReadContext};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
-use larder_policy::Tick;
-use larder_policy::plan::{JobId, JobOutcome, PauseScope, PlannerEvent, Urgency};
+use larder_policy::plan::{JobId, JobOutcome, PlannerEvent, Urgency};
+use larder_policy::{Tick, TransferScope};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -232,7 +232,7 @@ impl Readers {
     pub(super) fn hold(&self, of: NodeId) -> Vec<PlannerEvent> {
         let own = self.jobs.iter().filter(|(_, job)| job.reader.of == of);
         own.map(|(id, job)| match job.waiting {
-            Some(_) => PlannerEvent::Pause(PauseScope::Job(*id)),
+            Some(_) => PlannerEvent::Pause(TransferScope::Only(*id)),
             None => PlannerEvent::Cancel(*id),
         })
         .collect()
@@ -241,7 +241,7 @@ impl Readers {
     /// Returns the events that let readers of file `of` continue.
     pub(super) fn let_go(&self, of: NodeId) -> Vec<PlannerEvent> {
         let own = self.jobs.iter().filter(|(_, job)| job.reader.of == of);
-        own.map(|(id, _)| PlannerEvent::Resume(PauseScope::Job(*id))).collect()
+        own.map(|(id, _)| PlannerEvent::Resume(TransferScope::Only(*id))).collect()
     }
 }
 

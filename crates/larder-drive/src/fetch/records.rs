@@ -3,12 +3,15 @@
 //! The key of a file is its id: 8 bytes, most significant first. The value is a [`FetchRecord`] in postcard.
 //! The key `paused` holds the switches for everything and for each direction.
 
-use super::FetchState;
+use crate::{Clock, DriveParts};
 use larder_core::{Error, NodeId, Result};
-use larder_policy::Direction;
+use larder_policy::TransferScope;
 use larder_store::catalog::{RawTable, records};
 use larder_store::{Catalog, Commit, Durability, Op};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
 
 const PAUSED: &[u8] = b"paused";
 
@@ -27,6 +30,14 @@ pub(super) struct FetchRecord {
     pub(super) limit_bytes_per_s: Option<u64>,
 }
 
+impl FetchRecord {
+    /// Creates a request that is not paused, and has no place in the order yet.
+    pub(super) fn new(priority: u8, ttl: Option<Duration>, limit_bytes_per_s: Option<u64>) -> Self {
+        let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+        Self { priority, ttl_ms, order: 0, is_paused: false, limit_bytes_per_s }
+    }
+}
+
 /// The pauses that apply to everything or to a direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Switches {
@@ -41,12 +52,13 @@ pub struct Switches {
 impl Switches {
     /// Returns the pauses after everything, or one direction, was paused or resumed. The last order counts: a
     /// direction that is resumed goes on, whichever order has paused it.
-    pub(super) fn after(self, is_paused: bool, direction: Option<Direction>) -> Self {
+    pub(super) fn after(self, is_paused: bool, scope: TransferScope<NodeId>) -> Self {
         let each = Self { all: false, down: self.all || self.down, up: self.all || self.up };
-        match direction {
-            None => Self { all: is_paused, down: false, up: false },
-            Some(Direction::Down) => Self { down: is_paused, ..each },
-            Some(Direction::Up) => Self { up: is_paused, ..each },
+        match scope {
+            TransferScope::Only(_) => self,
+            TransferScope::All => Self { all: is_paused, down: false, up: false },
+            TransferScope::Down => Self { down: is_paused, ..each },
+            TransferScope::Up => Self { up: is_paused, ..each },
         }
     }
 
@@ -99,14 +111,29 @@ pub(super) fn load(catalog: &dyn Catalog) -> Result<FetchRecords> {
     Ok(recorded)
 }
 
-impl FetchState {
-    pub(super) fn store_records(&self, ops: Vec<Op>) -> Result<()> {
+/// Changes the records, one caller at a time.
+pub(super) struct RecordWriter {
+    catalog: Arc<dyn Catalog>,
+    clock: Clock,
+    turn: Mutex<()>,
+}
+
+impl RecordWriter {
+    pub(super) fn new(parts: &DriveParts) -> Self {
+        Self { catalog: parts.catalog.clone(), clock: parts.clock.clone(), turn: Mutex::default() }
+    }
+
+    /// Waits until no other caller changes requests. Lock order: taken before the scheduler.
+    pub(super) fn lock(&self) -> MutexGuard<'_, ()> {
+        self.turn.lock()
+    }
+
+    pub(super) fn store(&self, ops: Vec<Op>) -> Result<()> {
         if ops.is_empty() {
             return Ok(());
         }
-        let at = self.clock.now();
         let durability = Durability::Process;
-        let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability };
+        let commit = Commit { at: self.clock.now(), op_id: None, expect: Vec::new(), ops, durability };
         self.catalog.commit(commit).map(drop)
     }
 }
@@ -117,16 +144,16 @@ mod tests {
 
     #[test]
     fn the_last_order_decides_what_is_paused() {
-        let paused = |orders: &[(bool, Option<Direction>)]| {
+        let paused = |orders: &[(bool, TransferScope<NodeId>)]| {
             let after =
-                |switches: Switches, order: &(bool, Option<Direction>)| switches.after(order.0, order.1);
+                |switches: Switches, order: &(bool, TransferScope<NodeId>)| switches.after(order.0, order.1);
             let switches = orders.iter().fold(Switches::default(), after);
             [switches.all || switches.down, switches.all || switches.up]
         };
-        let [down, up] = [Direction::Down, Direction::Up].map(Some);
-        assert_eq!(paused(&[(true, down), (true, up), (false, None)]), [false, false]);
-        assert_eq!(paused(&[(true, None), (false, up)]), [true, false]);
-        assert_eq!(paused(&[(true, None), (false, down)]), [false, true]);
-        assert_eq!(paused(&[(true, None), (true, up), (false, down)]), [false, true]);
+        let [all, down, up] = [TransferScope::All, TransferScope::Down, TransferScope::Up];
+        assert_eq!(paused(&[(true, down), (true, up), (false, all)]), [false, false]);
+        assert_eq!(paused(&[(true, all), (false, up)]), [true, false]);
+        assert_eq!(paused(&[(true, all), (false, down)]), [false, true]);
+        assert_eq!(paused(&[(true, all), (true, up), (false, down)]), [false, true]);
     }
 }

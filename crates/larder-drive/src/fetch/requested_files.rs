@@ -4,8 +4,8 @@
 use super::records::{FetchRecord, FetchRecords, Switches};
 use super::residency::SurveyedPart;
 use larder_core::{Error, ErrorKind, NodeId};
-use larder_policy::Tick;
-use larder_policy::plan::{Amount, JobId, JobOutcome};
+use larder_policy::plan::{JobId, JobOutcome};
+use larder_policy::{Amount, Tick, TransferState};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -21,7 +21,7 @@ const CHANGED_MAX: u32 = 10;
 /// Pause before such a file is surveyed again.
 const CHANGED_WAIT: Duration = Duration::from_secs(1);
 
-/// The state of a file.
+/// The step at which the fetch of a file is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Waits to be surveyed.
@@ -37,14 +37,20 @@ pub(super) enum Phase {
     /// Will be surveyed again when its timer fires.
     Backoff,
     Paused,
-    Done,
-    Cancelled,
-    Failed(String),
+    /// In a final state; with the reason if it has failed.
+    Ended(TransferState, Option<String>),
 }
 
 impl Phase {
+    const COMPLETED: Self = Phase::Ended(TransferState::Completed, None);
+    pub(super) const CANCELLED: Self = Phase::Ended(TransferState::Cancelled, None);
+
+    pub(super) fn failed(why: String) -> Self {
+        Phase::Ended(TransferState::Failed, Some(why))
+    }
+
     pub(super) fn has_ended(&self) -> bool {
-        matches!(self, Phase::Done | Phase::Cancelled | Phase::Failed(_))
+        matches!(self, Phase::Ended(..))
     }
 }
 
@@ -75,7 +81,7 @@ pub(super) struct RequestedFiles {
     pub(super) stale_records: Vec<NodeId>,
     offered: [usize; 11],
     pub(super) next_order: u64,
-    switches: Switches,
+    pub(super) switches: Switches,
 }
 
 impl From<FetchRecords> for RequestedFiles {
@@ -87,17 +93,14 @@ impl From<FetchRecords> for RequestedFiles {
 }
 
 impl RequestedFiles {
-    pub(super) fn switches(&self) -> Switches {
-        self.switches
-    }
-
-    pub(super) fn set_switches(&mut self, switches: Switches) {
-        self.switches = switches;
-    }
-
     /// Returns the number of files that have not ended.
     pub(super) fn unfinished(&self) -> usize {
         self.files.len() - self.ended.len()
+    }
+
+    /// Returns a file that has not ended.
+    pub(super) fn get(&self, id: NodeId) -> Option<&RequestedFile> {
+        self.files.get(&id).filter(|file| !file.phase.has_ended())
     }
 
     pub(super) fn is_held(&self, id: NodeId) -> bool {
@@ -150,7 +153,7 @@ impl RequestedFiles {
         transfer: FetchRecord,
         now: Tick,
     ) -> Option<Option<JobId>> {
-        let file = self.files.get(&id).filter(|file| !file.phase.has_ended())?;
+        let file = self.get(id)?;
         let job = if let Phase::Transferring { job, .. } = file.phase { Some(job) } else { None };
         // A job in the planner cannot change its ttl: it has to be replaced.
         let needs_new_job = job.is_some() && file.transfer.ttl_ms != transfer.ttl_ms;
@@ -196,7 +199,7 @@ impl RequestedFiles {
             }
             // What was found missing is not on its way.
             Phase::Paused | Phase::Backoff => file.surveyed = None,
-            ended if ended.has_ended() => {
+            Phase::Ended(..) => {
                 self.ended.push_back(id);
                 self.stale_records.push(id);
             }
@@ -220,7 +223,6 @@ impl RequestedFiles {
     ) -> bool {
         let Some(id) = self.moving.get(&job).copied() else { return false };
         let Some(file) = self.files.get_mut(&id) else { return false };
-        let why = || cause.map_or_else(|| "the server sent wrong content".to_owned(), ToString::to_string);
         let phase = match outcome {
             JobOutcome::Done => {
                 file.changed = 0;
@@ -230,9 +232,11 @@ impl RequestedFiles {
                 file.changed += 1;
                 Phase::Backoff
             }
-            JobOutcome::Expired | JobOutcome::TimedOut => Phase::Failed(expired(&file.transfer)),
-            JobOutcome::Cancelled => Phase::Cancelled,
-            JobOutcome::Corrupt | JobOutcome::Refused(_) => Phase::Failed(why()),
+            JobOutcome::Expired | JobOutcome::TimedOut => Phase::failed(expired(&file.transfer)),
+            JobOutcome::Cancelled => Phase::CANCELLED,
+            JobOutcome::Corrupt | JobOutcome::Refused(_) => Phase::failed(
+                cause.map_or_else(|| "the server sent wrong content".to_owned(), ToString::to_string),
+            ),
         };
         self.enter(id, phase, now);
         true
@@ -247,7 +251,7 @@ impl RequestedFiles {
             };
             let phase = match file.phase {
                 Phase::Backoff => Phase::Waiting,
-                _ => Phase::Failed(expired(&file.transfer)),
+                _ => Phase::failed(expired(&file.transfer)),
             };
             self.enter(id, phase, now);
         }
@@ -271,7 +275,7 @@ impl RequestedFiles {
     /// of a later request.
     pub(super) fn found_whole(&mut self, id: NodeId, now: Tick) {
         let is_asked_again = self.files.get(&id).is_some_and(|file| file.is_asked_again);
-        self.enter(id, if is_asked_again { Phase::Waiting } else { Phase::Done }, now);
+        self.enter(id, if is_asked_again { Phase::Waiting } else { Phase::COMPLETED }, now);
     }
 }
 
@@ -323,7 +327,7 @@ mod tests {
     fn the_number_of_remembered_ended_fetches_is_bounded() {
         let count = ENDED_MAX as u64 + 50;
         let mut requested = files(count, |_| 5);
-        (1..count).for_each(|id| requested.enter(NodeId(id), Phase::Done, Tick(0)));
+        (1..count).for_each(|id| requested.enter(NodeId(id), Phase::COMPLETED, Tick(0)));
         assert_eq!((requested.files.len(), requested.unfinished()), (ENDED_MAX + 1, 1));
         assert!(!requested.files.contains_key(&NodeId(1)), "the oldest goes first");
         requested.add(NodeId(count - 1), transfer(5, count + 1), None, Tick(0));
@@ -372,6 +376,6 @@ mod tests {
             tries += 1;
         }
         assert_eq!(tries, CHANGED_MAX + 1);
-        assert!(matches!(requested.files[&NodeId(1)].phase, Phase::Failed(_)));
+        assert!(matches!(requested.files[&NodeId(1)].phase, Phase::Ended(TransferState::Failed, _)));
     }
 }

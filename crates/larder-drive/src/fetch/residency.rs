@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use larder_core::manifest::{self, EXTENT_BYTES, PAGE_EXTENTS};
 use larder_core::{ChunkId, ErrorKind, Extent, Head, PageWalk, Result, stop};
-use larder_policy::plan::Amount;
+use larder_policy::Amount;
 use larder_store::ChunkStore;
 use std::collections::{HashMap, HashSet};
 

@@ -5,10 +5,10 @@ use super::requested_files::RequestedFiles;
 use super::{BATCH, FetchSettings, FetchState};
 use larder_core::{ChunkId, Error, NodeId, Result};
 use larder_policy::plan::{
-    self, ChunkRequest, JobId, JobState, PauseScope, Planner, PlannerAction, PlannerEvent, RequestId,
-    TransferRequest, Urgency,
+    ChunkRequest, JobId, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest,
+    Urgency,
 };
-use larder_policy::{NetworkMode, ServerOutage, Tick};
+use larder_policy::{NetworkMode, ServerOutage, Tick, TransferScope, TransferState};
 use larder_protocol::Cancel;
 use parking_lot::MutexGuard;
 use std::collections::{HashMap, VecDeque};
@@ -23,6 +23,8 @@ pub(super) struct Scheduler {
     pub(super) planner: Planner,
     pub(super) readers: Readers,
     pub(super) requested: RequestedFiles,
+    /// The present settings.
+    pub(super) settings: FetchSettings,
     next_job: u64,
     /// Calls that wait for a thread: at most as many as the planner has places.
     ready: VecDeque<Call>,
@@ -49,13 +51,12 @@ pub(super) struct Call {
 }
 
 impl Scheduler {
-    pub(super) fn new(settings: &FetchSettings, requested: RequestedFiles) -> Self {
-        let planner = Planner::new(settings_of(settings, settings.pause_holds_readers));
-        let readers = Readers::default();
+    pub(super) fn new(settings: FetchSettings, requested: RequestedFiles) -> Self {
         let mut scheduler = Self {
-            planner,
-            readers,
+            planner: Planner::new(PlannerSettings::default()),
+            readers: Readers::default(),
             requested,
+            settings,
             next_job: 0,
             ready: VecDeque::new(),
             live: HashMap::new(),
@@ -65,19 +66,31 @@ impl Scheduler {
             network_mode: NetworkMode::default(),
             outage: ServerOutage::default(),
         };
+        scheduler.apply_settings(Tick(0));
         scheduler.hold_fetches(Tick(0));
         scheduler
     }
 
-    pub(super) fn set_pause_holds_readers(&mut self, now: Tick, settings: &FetchSettings, holds: bool) {
-        self.dispatch(now, PlannerEvent::Set(settings_of(settings, holds)));
+    /// Passes the settings to the planner. A pause by the user may block readers; a metered network never
+    /// does.
+    pub(super) fn apply_settings(&mut self, now: Tick) {
+        let pause_holds_readers =
+            self.settings.pause_holds_readers && self.network_mode != NetworkMode::Metered;
+        let settings =
+            PlannerSettings { pause_holds_readers, reader_wait: self.settings.deadline, batch: BATCH };
+        self.dispatch(now, PlannerEvent::Set(settings));
+    }
+
+    /// Returns true if reads of file `of` have to wait because its fetch is paused.
+    pub(super) fn holds_readers_of(&self, of: NodeId) -> bool {
+        self.settings.pause_holds_readers && self.requested.is_held(of)
     }
 
     /// Pauses all fetches if the user or a metered network requires it, and resumes them otherwise.
     pub(super) fn hold_fetches(&mut self, now: Tick) {
         let is_held =
-            self.requested.switches().is_fetching_paused() || self.network_mode == NetworkMode::Metered;
-        let all = PauseScope::All;
+            self.requested.switches.is_fetching_paused() || self.network_mode == NetworkMode::Metered;
+        let all = TransferScope::All;
         self.dispatch(now, if is_held { PlannerEvent::Pause(all) } else { PlannerEvent::Resume(all) });
     }
 
@@ -246,10 +259,13 @@ impl FetchState {
         let is_silent = scheduler.outage.update(now, self.source.received()).lasts();
         let overdue = scheduler.readers.overdue(now, is_silent);
         let is_asked = |job: &JobId| {
-            scheduler.planner.progress(*job, now).is_some_and(|progress| progress.state != JobState::Paused)
+            scheduler
+                .planner
+                .progress(*job, now)
+                .is_some_and(|progress| progress.state != TransferState::Paused)
         };
         if !self.source.is_many() && overdue.iter().any(is_asked) {
-            scheduler.outage.begin(now, self.settings.deadline / 2);
+            scheduler.outage.begin(now, self.deadline / 2);
         }
         scheduler.give_up(now, None, |job| overdue.contains(&job));
     }
@@ -267,10 +283,6 @@ impl FetchState {
         let now = self.now();
         events.into_iter().for_each(|event| scheduler.dispatch(now, event));
     }
-}
-
-fn settings_of(settings: &FetchSettings, pause_holds_readers: bool) -> plan::PlannerSettings {
-    plan::PlannerSettings { pause_holds_readers, reader_wait: settings.deadline, batch: BATCH }
 }
 
 /// Returns true if a program reads the chunk, or is about to.

@@ -1,9 +1,9 @@
 //! A job: its remaining chunks, and its timeouts.
 
 use super::class::Class;
-use super::messages::{Amount, JobProgress, JobState, PlannerSettings};
-use crate::Tick;
+use super::messages::PlannerSettings;
 use crate::speed::Speed;
+use crate::{Amount, Tick, TransferProgress, TransferState};
 use std::time::Duration;
 
 /// A job that has not ended.
@@ -56,8 +56,8 @@ impl Job {
         self.speed.moved(now, u64::from(size_bytes));
     }
 
-    pub(super) fn progress(&self, state: JobState, now: Tick) -> JobProgress {
+    pub(super) fn progress(&self, state: TransferState, now: Tick) -> TransferProgress {
         let speed_bytes_per_s = self.speed.bytes_per_s(now);
-        JobProgress { state, done: self.done, total: self.total, speed_bytes_per_s }
+        TransferProgress { state, done: self.done, total: self.total, speed_bytes_per_s }
     }
 }

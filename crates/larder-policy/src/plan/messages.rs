@@ -1,6 +1,6 @@
 //! The inputs and outputs of the planner: events, actions, settings and progress.
 
-use crate::Tick;
+use crate::{Amount, Tick, TransferScope};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use std::time::Duration;
 
@@ -68,34 +68,6 @@ pub struct TransferRequest {
     pub ttl: Option<Duration>,
 }
 
-/// A number of bytes and of chunks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Amount {
-    /// Bytes of the file that they cover.
-    pub bytes: u64,
-    /// Chunks, each counted once.
-    pub chunks: u64,
-}
-
-impl Amount {
-    /// Returns the sum of both amounts.
-    pub fn plus(self, more: Amount) -> Amount {
-        Amount {
-            bytes: self.bytes.saturating_add(more.bytes),
-            chunks: self.chunks.saturating_add(more.chunks),
-        }
-    }
-}
-
-/// The jobs that a pause applies to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PauseScope {
-    /// One job. An unknown id is ignored, because the job may just have ended.
-    Job(JobId),
-    /// All jobs, including future ones.
-    All,
-}
-
 /// An input of the planner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlannerEvent {
@@ -104,10 +76,11 @@ pub enum PlannerEvent {
     /// Changes the urgency of a job.
     Reprioritize(JobId, Urgency),
     /// Starts nothing more in this scope and abandons its requests in flight. A job and the whole planner are
-    /// paused independently: resuming [`PauseScope::All`] does not resume a job that was paused on its own.
-    Pause(PauseScope),
-    /// Ends the pause of exactly this scope.
-    Resume(PauseScope),
+    /// paused independently: resuming all does not resume a job that was paused on its own. An unknown id is
+    /// ignored, because the job may just have ended.
+    Pause(TransferScope<JobId>),
+    /// Ends the pause of this job, or of the whole planner.
+    Resume(TransferScope<JobId>),
     /// Ends a job. An unknown id is ignored, because the job may just have ended.
     Cancel(JobId),
     /// The chunk is verified and stored here.
@@ -223,30 +196,6 @@ impl Default for PlannerSettings {
     fn default() -> Self {
         Self { pause_holds_readers: false, reader_wait: Duration::from_secs(30), batch: 1 }
     }
-}
-
-/// The state of a job that has not ended. The final states are [`JobOutcome`]s.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobState {
-    /// Waiting for its turn, for the server, or for a retry.
-    Queued,
-    /// A request for one of its chunks is in flight.
-    Active,
-    /// Paused: the job itself, or all jobs.
-    Paused,
-}
-
-/// The progress of a job.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct JobProgress {
-    /// The state of the job.
-    pub state: JobState,
-    /// The part that is there.
-    pub done: Amount,
-    /// The whole, including `done`.
-    pub total: Amount,
-    /// Bytes per second over the last ten seconds.
-    pub speed_bytes_per_s: f64,
 }
 
 /// Counts of the planner's contents, for status pages and for tests that check for leaks.

@@ -39,8 +39,8 @@ mod server_backoff;
 
 pub use concurrency_window::{IN_FLIGHT_MAX, IN_FLIGHT_MIN};
 pub use messages::{
-    Amount, Census, ChunkRequest, JobId, JobOutcome, JobProgress, JobState, PauseScope, PlannerAction,
-    PlannerEvent, PlannerSettings, Priority, RequestFailure, RequestId, TransferRequest, Urgency,
+    Census, ChunkRequest, JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, Priority,
+    RequestFailure, RequestId, TransferRequest, Urgency,
 };
 pub use planner::Planner;
 

@@ -5,12 +5,12 @@ use super::class::Class;
 use super::dispatcher::{Admission, Dispatcher};
 use super::job::Job;
 use super::messages::{
-    Amount, Census, JobId, JobOutcome, JobProgress, JobState, PauseScope, PlannerAction, PlannerEvent,
-    PlannerSettings, RequestFailure, RequestId, TransferRequest, Urgency,
+    Census, JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, RequestFailure, RequestId,
+    TransferRequest, Urgency,
 };
 use super::{CHUNKS_MAX, JOBS_MAX, URGENT_ROOM, WRONG_BODIES_MAX};
-use crate::Tick;
 use crate::speed::Speed;
+use crate::{Amount, Tick, TransferProgress, TransferScope, TransferState};
 use larder_core::{ChunkId, Error, ErrorKind, Result};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,10 +19,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// # Examples
 /// ```rust
 /// use larder_core::{ChunkId, NodeId};
-/// use larder_policy::Tick;
+/// use larder_policy::{Amount, Tick};
 /// use larder_policy::plan::{
-///     Amount, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, TransferRequest,
-///     Urgency,
+///     JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, TransferRequest, Urgency,
 /// };
 ///
 /// let now = Tick(0);
@@ -145,14 +144,14 @@ impl Planner {
     }
 
     /// Returns the progress of a job at `now`; `None` once it has ended.
-    pub fn progress(&self, id: JobId, now: Tick) -> Option<JobProgress> {
+    pub fn progress(&self, id: JobId, now: Tick) -> Option<TransferProgress> {
         let job = self.jobs.get(&id)?;
         let state = if (job.is_paused || self.is_paused) && !job.ignores_pauses(&self.settings) {
-            JobState::Paused
+            TransferState::Paused
         } else if self.dispatcher.is_active(id) {
-            JobState::Active
+            TransferState::InProgress
         } else {
-            JobState::Queued
+            TransferState::Pending
         };
         Some(job.progress(state, now.max(self.now)))
     }
@@ -220,14 +219,15 @@ impl Planner {
         self.update_class(id);
     }
 
-    fn pause(&mut self, scope: PauseScope, is_paused: bool) {
+    fn pause(&mut self, scope: TransferScope<JobId>, is_paused: bool) {
         match scope {
-            PauseScope::Job(id) => {
+            TransferScope::Only(id) => {
                 let Some(job) = self.jobs.get_mut(&id) else { return };
                 job.is_paused = is_paused;
                 self.update_class(id);
             }
-            PauseScope::All => self.is_paused = is_paused,
+            TransferScope::All | TransferScope::Down => self.is_paused = is_paused,
+            TransferScope::Up => {}
         }
         self.update_admission();
     }

@@ -1,6 +1,7 @@
 //! The state of one transfer, and how it changes. It checks no permission: `parties` does.
 //! `larder_team::transfers` stores each change.
 
+use super::TransferState;
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
 
@@ -24,42 +25,6 @@ impl TransferSource {
             TransferSource::Server => None,
             TransferSource::Device(id) => Some(id),
         }
-    }
-}
-
-/// The state of a transfer. A server stores the position in this list, so add states at the end.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum TransferState {
-    /// Bytes are moving.
-    InProgress,
-    /// It waits for a source, for its turn or for its first bytes.
-    #[default]
-    Pending,
-    /// A user has paused it.
-    Paused,
-    /// It ended, and a part of the file is missing.
-    Failed,
-    /// A user has ended it.
-    Cancelled,
-    /// The receiver has the whole file.
-    Completed,
-}
-
-impl TransferState {
-    /// All states, in their order.
-    pub const ALL: [TransferState; 6] = [
-        TransferState::InProgress,
-        TransferState::Pending,
-        TransferState::Paused,
-        TransferState::Failed,
-        TransferState::Cancelled,
-        TransferState::Completed,
-    ];
-
-    /// Returns true for a final state.
-    pub fn has_ended(self) -> bool {
-        matches!(self, TransferState::Failed | TransferState::Cancelled | TransferState::Completed)
     }
 }
 

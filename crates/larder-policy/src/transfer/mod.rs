@@ -13,8 +13,8 @@
 //!
 //! Each of the first three also ends when it expires, is cancelled, or the receiver gives up.
 //!
-//! The fetches of a device have the same states: [`TransferState`]. The order of their chunks is decided by
-//! [`plan`](crate::plan).
+//! The fetches of a device have the same [`TransferState`], and a [`TransferScope`] and a
+//! [`TransferProgress`]. The order of their chunks is decided by [`plan`](crate::plan).
 //!
 //! See `docs/decisions/0310-receivers-report-what-they-have-verified.md`.
 
@@ -22,8 +22,10 @@ mod file_transfer;
 mod meter;
 mod parties;
 mod patience;
+mod terms;
 
-pub use file_transfer::{FileTransfer, TransferEvent, TransferInput, TransferSource, TransferState};
+pub use file_transfer::{FileTransfer, TransferEvent, TransferInput, TransferSource};
 pub use meter::{TransferMeter, percent_of};
 pub use parties::Parties;
 pub use patience::Patience;
+pub use terms::{Amount, TransferProgress, TransferScope, TransferState};

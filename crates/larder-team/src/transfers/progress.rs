@@ -27,7 +27,7 @@ pub struct TransferNews {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct TransferProgress {
+pub(super) struct Measurement {
     pub(super) done_bytes: u64,
     pub(super) speed_bytes_per_s: u64,
 }
@@ -51,13 +51,10 @@ pub(super) struct RunningTransfers {
 
 impl RunningTransfers {
     /// Returns the progress of a transfer, if it is measured.
-    pub(super) fn measured(&self, key: &[u8], now: Tick) -> Option<TransferProgress> {
+    pub(super) fn measured(&self, key: &[u8], now: Tick) -> Option<Measurement> {
         let meters = self.meters.lock();
         let meter = meters.get(key)?;
-        Some(TransferProgress {
-            done_bytes: meter.done_bytes(),
-            speed_bytes_per_s: meter.speed_bytes_per_s(now),
-        })
+        Some(Measurement { done_bytes: meter.done_bytes(), speed_bytes_per_s: meter.speed_bytes_per_s(now) })
     }
 
     /// Measures the progress of a transfer.

@@ -6,7 +6,7 @@ use crate::cli::escape;
 use crate::cli::output::{self, count};
 use crate::control::client;
 use crate::control::events::{DriveEvent, PushEvent};
-use crate::control::fetches::{self, TransferAnswer};
+use crate::control::fetches::TransferAnswer;
 use crate::control::protocol::ControlRequest;
 use clap::Args;
 use larder_core::Result;
@@ -61,7 +61,7 @@ fn line(event: &DriveEvent) -> String {
         DriveEvent::Attributes(node) => ("attributes", node.path.clone()),
         DriveEvent::Fetch(fetch) => {
             let TransferAnswer { path, state, percent, .. } = &**fetch;
-            ("fetch", format!("{path}: {}, {percent} %", fetches::word(*state)))
+            ("fetch", format!("{path}: {}, {percent} %", state.word()))
         }
         DriveEvent::Push(PushEvent { changes: 0, .. }) => ("push", "everything is sent".to_owned()),
         DriveEvent::Push(PushEvent { changes, trouble, .. }) => {

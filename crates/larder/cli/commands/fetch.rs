@@ -5,10 +5,10 @@ use crate::cli::context::CliContext;
 use crate::cli::output::{count, size};
 use crate::cli::target::remote;
 use crate::control::client;
-use crate::control::fetches::FetchAnswer;
 use crate::control::protocol::ControlRequest;
 use clap::Args;
 use larder_core::{Error, Result};
+use larder_drive::fetch::FetchSummary;
 use larder_policy::Rate;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -62,7 +62,7 @@ pub fn ask_mount(context: &CliContext, data: PathBuf, request: &ControlRequest) 
     client::ask_running(&context.store_in(Some(data.clone()))?, request)?.ok_or_else(none)
 }
 
-fn summary(answer: &FetchAnswer) -> String {
+fn summary(answer: &FetchSummary) -> String {
     let here = format!("{}, {}", count(answer.here_files, "file"), size(answer.here_bytes));
     let missing = size(answer.missing_bytes);
     match (answer.files, answer.here_bytes) {

@@ -7,10 +7,11 @@ use crate::cli::output::count;
 use crate::cli::target::{for_each_drive, remote, remotes};
 use crate::control::client::decoded;
 use crate::control::fetches::OrderAnswer;
-use crate::control::protocol::{ControlRequest, TransferScope};
+use crate::control::protocol::ControlRequest;
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_drive::fetch::FetchOrder;
+use larder_policy::TransferScope;
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -41,7 +42,7 @@ impl TransferSelection {
     pub fn run(self, context: &CliContext, order: FetchOrder) -> Result<ExitCode> {
         if let Some(path) = self.path {
             let (data, target) = remote(&path)?;
-            let request = ControlRequest::Order { order, scope: TransferScope::Path(target.bytes()) };
+            let request = ControlRequest::Order { order, scope: TransferScope::Only(target.bytes()) };
             let answer = ask_mount(context, data, &request)?;
             let OrderAnswer { files, .. } = decoded(&answer)?;
             context.print(&format!("{} {}", done(order), count(files, "file")), &answer);

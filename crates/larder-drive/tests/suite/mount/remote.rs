@@ -5,13 +5,13 @@ use super::name;
 use super::world::{RDONLY, RDWR, ROOT, noise};
 use bytes::Bytes;
 use larder_core::{ChunkId, ErrorKind, Manifest, NodeContent, NodeId, NodeKind, Result, Timestamp};
-use larder_drive::fetch::{self, FetchOrder, FetchScope, Program, ReadContext, Threads};
+use larder_drive::fetch::{self, FetchOrder, Program, ReadContext, Threads};
 use larder_drive::{
     Actor, Clock, Door, Drive, DriveParts, DriveSettings, Fetch, FilteredCatalog, Handle, Mount, Pinned,
     Placements, StartedRead,
 };
-use larder_policy::TransferState;
 use larder_policy::plan::Priority;
+use larder_policy::{TransferScope, TransferState};
 use larder_protocol::RulesRecord;
 use larder_store::catalog::NewNode;
 use larder_store::memory::MemoryKv;
@@ -248,10 +248,10 @@ fn a_chunk_that_arrives_after_a_pause_is_fetched_once() {
     let priority = Priority::new(5).expect("the priority is valid");
     fetches.ask(device.file, priority, None, None).expect("the file is requested");
     device.chunks.wait_for_blocked_writer();
-    fetches.order(FetchOrder::Pause, FetchScope::All).expect("everything is paused");
+    fetches.order(FetchOrder::Pause, TransferScope::All).expect("everything is paused");
     device.chunks.open_gate();
     let begun = Instant::now();
-    let state = || fetches.report(None).expect("the index is readable").files[0].state;
+    let state = || fetches.report(ROOT).files[0].progress.state;
     while state() != TransferState::Completed {
         assert!(begun.elapsed() < LONG, "the file does not lack anything");
         std::thread::yield_now();
@@ -269,7 +269,7 @@ fn paused_requests_hold_up_no_pinned_file() {
     (0..1000).for_each(|number| _ = create(catalog, &number.to_string(), content.clone()));
     let priority = Priority::new(5).expect("the priority is valid");
     fetches.ask(ROOT, priority, None, None).expect("all files are requested");
-    let paused = fetches.order(FetchOrder::Pause, FetchScope::Below(ROOT));
+    let paused = fetches.order(FetchOrder::Pause, TransferScope::Only(ROOT));
     assert_eq!(paused.expect("the files are paused"), 1001);
     let pinned = create(catalog, "pinned", content);
     assert_eq!(fetches.pin(pinned).expect("the index is readable"), Pinned::Coming);

@@ -3,10 +3,10 @@
 use super::world::{chunk, number, requested, transfer};
 use larder_core::{ErrorKind, NodeId};
 use larder_policy::plan::{
-    IN_FLIGHT_MAX, JobId, JobOutcome, PauseScope, Planner, PlannerAction, PlannerEvent, PlannerSettings,
-    RequestFailure, RequestId, TransferRequest, Urgency,
+    IN_FLIGHT_MAX, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestFailure,
+    RequestId, TransferRequest, Urgency,
 };
-use larder_policy::{Tick, retry};
+use larder_policy::{Tick, TransferScope, retry};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,10 +55,10 @@ fn urgency_of(rank: u8) -> Urgency {
 }
 
 /// Maps a number to a scope: 0 to 6 are jobs, 7 is all.
-fn scope_of(number: u8) -> PauseScope {
+fn scope_of(number: u8) -> TransferScope<JobId> {
     match number {
-        0..=6 => PauseScope::Job(JobId(u64::from(number))),
-        _ => PauseScope::All,
+        0..=6 => TransferScope::Only(JobId(u64::from(number))),
+        _ => TransferScope::All,
     }
 }
 
@@ -273,12 +273,12 @@ impl Machine {
             Step::Pause(scope, is_paused) => {
                 let scope = scope_of(scope);
                 match scope {
-                    PauseScope::Job(id) => {
+                    TransferScope::Only(id) => {
                         if let Some(job) = self.jobs.get_mut(&id.0) {
                             job.is_paused = is_paused;
                         }
                     }
-                    PauseScope::All => self.is_paused = is_paused,
+                    _ => self.is_paused = is_paused,
                 }
                 if is_paused { PlannerEvent::Pause(scope) } else { PlannerEvent::Resume(scope) }
             }

@@ -2,11 +2,11 @@
 
 use super::world::{SIZE_BYTES, World, chunk, number, requested, transfer};
 use larder_core::{ChunkId, ErrorKind, NodeId};
-use larder_policy::Tick;
 use larder_policy::plan::{
-    Amount, CHUNKS_MAX, IN_FLIGHT_MAX, JobId, JobOutcome, JobState, PauseScope, Planner, PlannerAction,
-    PlannerEvent, PlannerSettings, RequestId, TransferRequest, URGENT_ROOM, Urgency,
+    CHUNKS_MAX, IN_FLIGHT_MAX, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings,
+    RequestId, TransferRequest, URGENT_ROOM, Urgency,
 };
+use larder_policy::{Amount, Tick, TransferScope, TransferState};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 #[test]
 fn urgent_jobs_go_first_and_equal_ones_in_order() {
     let mut world = World::new();
-    world.handle(PlannerEvent::Pause(PauseScope::All));
+    world.handle(PlannerEvent::Pause(TransferScope::All));
     world.handle(PlannerEvent::Set(PlannerSettings {
         pause_holds_readers: true,
         ..PlannerSettings::default()
@@ -27,7 +27,7 @@ fn urgent_jobs_go_first_and_equal_ones_in_order() {
     world.transfer(5, Urgency::Readahead, 40..43);
     world.transfer(6, Urgency::Reader, 50..53);
     assert!(world.numbers().is_empty());
-    world.handle(PlannerEvent::Resume(PauseScope::All));
+    world.handle(PlannerEvent::Resume(TransferScope::All));
     let tens = [50, 40, 20, 30, 10, 0];
     assert_eq!(world.run_down(), tens.map(|ten| [ten, ten + 1, ten + 2]).concat());
     assert_eq!(world.planner.census().chunks, 0);
@@ -183,8 +183,11 @@ fn progress_includes_local_chunks_and_speed() {
     }));
     assert_eq!(world.ended(), [(3, JobOutcome::Done)], "nothing to move");
     let progress = |world: &World| world.planner.progress(JobId(1), world.now).expect("job 1 exists");
-    assert_eq!(progress(&world).state, JobState::Active);
-    assert_eq!(world.planner.progress(JobId(2), world.now).expect("job 2 exists").state, JobState::Queued);
+    assert_eq!(progress(&world).state, TransferState::InProgress);
+    assert_eq!(
+        world.planner.progress(JobId(2), world.now).expect("job 2 exists").state,
+        TransferState::Pending
+    );
     for request in 1..=2 {
         world.pass(2 * SECOND);
         world.handle(PlannerEvent::Arrived(RequestId(request)));
@@ -276,7 +279,7 @@ fn choosing_among_a_million_chunks_takes_under_100_us() {
     parts_ns.sort_unstable();
     let choice_ns = parts_ns[parts_ns.len() / 2];
     let begun = Instant::now();
-    planner.handle(now, PlannerEvent::Pause(PauseScope::All)).expect("the event is accepted");
+    planner.handle(now, PlannerEvent::Pause(TransferScope::All)).expect("the event is accepted");
     let pause_us = begun.elapsed().as_micros();
     let begun = Instant::now();
     for job in 0..u64::from(CHUNKS / 1000) {

@@ -3,14 +3,14 @@
 use super::world::{World, chunk, number, requested, transfer};
 use larder_core::ErrorKind;
 use larder_policy::plan::{
-    JobId, JobOutcome, JobState, PauseScope, PlannerAction, PlannerEvent, PlannerSettings, RequestId,
-    TransferRequest, Urgency,
+    JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest, Urgency,
 };
+use larder_policy::{TransferScope, TransferState};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn state(world: &World, job: u64) -> JobState {
+fn state(world: &World, job: u64) -> TransferState {
     world.planner.progress(JobId(job), world.now).expect("the job exists").state
 }
 
@@ -21,7 +21,7 @@ fn paused_job_stops_and_resumes_where_it_was() {
     world.transfer(2, requested(5), 10..12);
     let started = world.started();
     world.handle(PlannerEvent::Arrived(started[0].id));
-    world.handle(PlannerEvent::Pause(PauseScope::Job(JobId(1))));
+    world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
     let actions = world.actions();
     let starts: Vec<u32> = actions
         .iter()
@@ -33,12 +33,12 @@ fn paused_job_stops_and_resumes_where_it_was() {
     assert_eq!(actions[..2], [PlannerAction::Abandon(started[1].id), PlannerAction::Abandon(started[2].id)]);
     assert_eq!(
         (starts, state(&world, 1), state(&world, 2)),
-        (vec![10, 11], JobState::Paused, JobState::Active)
+        (vec![10, 11], TransferState::Paused, TransferState::InProgress)
     );
     (4..6).for_each(|request| world.handle(PlannerEvent::Arrived(RequestId(request))));
     assert_eq!(world.ended(), [(2, JobOutcome::Done)]);
     assert_eq!(world.planner.wake_at(), None);
-    world.handle(PlannerEvent::Resume(PauseScope::Job(JobId(1))));
+    world.handle(PlannerEvent::Resume(TransferScope::Only(JobId(1))));
     assert_eq!(world.run_down(), [1, 2, 3, 4, 5]);
 }
 
@@ -47,10 +47,10 @@ fn chunks_that_arrive_after_a_pause_are_not_requested_again() {
     let mut world = World::new();
     world.transfer(1, requested(5), 0..2);
     assert_eq!(world.started().len(), 2);
-    world.handle(PlannerEvent::Pause(PauseScope::All));
+    world.handle(PlannerEvent::Pause(TransferScope::All));
     assert_eq!(world.actions(), [PlannerAction::Abandon(RequestId(2)), PlannerAction::Abandon(RequestId(1))]);
     world.handle(PlannerEvent::Stored(chunk(0)));
-    world.handle(PlannerEvent::Resume(PauseScope::All));
+    world.handle(PlannerEvent::Resume(TransferScope::All));
     assert_eq!(world.numbers(), [1]);
     world.handle(PlannerEvent::Stored(chunk(1)));
     assert_eq!(
@@ -63,7 +63,7 @@ fn chunks_that_arrive_after_a_pause_are_not_requested_again() {
 fn chunk_of_a_paused_job_moves_if_another_job_wants_it() {
     let mut world = World::new();
     world.transfer(1, requested(9), [1, 2]);
-    world.handle(PlannerEvent::Pause(PauseScope::Job(JobId(1))));
+    world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
     world.transfer(2, Urgency::Pin, [2, 3]);
     assert_eq!(world.run_down(), [2, 3]);
     assert_eq!(world.planner.progress(JobId(1), world.now).expect("job 1 exists").done.chunks, 1);
@@ -75,10 +75,10 @@ fn pausing_everything_spares_readers_unless_configured() {
         let mut world =
             World::with(PlannerSettings { pause_holds_readers: holds, ..PlannerSettings::default() });
         world.transfer(1, Urgency::Readahead, [1]);
-        world.handle(PlannerEvent::Pause(PauseScope::All));
+        world.handle(PlannerEvent::Pause(TransferScope::All));
         world.transfer(2, Urgency::Reader, [2]);
         assert_eq!(world.numbers(), if holds { vec![] } else { vec![2] });
-        assert_eq!(state(&world, 2), if holds { JobState::Paused } else { JobState::Active });
+        assert_eq!(state(&world, 2), if holds { TransferState::Paused } else { TransferState::InProgress });
         world.handle(PlannerEvent::Set(PlannerSettings {
             pause_holds_readers: !holds,
             ..PlannerSettings::default()
@@ -98,7 +98,7 @@ fn pausing_everything_spares_readers_unless_configured() {
 fn paused_reader_continues_unless_configured() {
     let mut world = World::with(PlannerSettings { pause_holds_readers: true, ..PlannerSettings::default() });
     world.transfer(1, Urgency::Reader, [1]);
-    world.handle(PlannerEvent::Pause(PauseScope::Job(JobId(1))));
+    world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
     assert!(world.numbers().is_empty());
     world.handle(PlannerEvent::Set(PlannerSettings::default()));
     assert_eq!(world.numbers(), [1]);
@@ -109,12 +109,12 @@ fn pauses_of_a_job_and_of_all_are_independent() {
     let mut world = World::new();
     world.transfer(1, requested(5), [1]);
     world.transfer(2, requested(5), [2]);
-    world.handle(PlannerEvent::Pause(PauseScope::Job(JobId(1))));
-    world.handle(PlannerEvent::Pause(PauseScope::All));
+    world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
+    world.handle(PlannerEvent::Pause(TransferScope::All));
     assert!(world.numbers().is_empty());
-    world.handle(PlannerEvent::Resume(PauseScope::All));
+    world.handle(PlannerEvent::Resume(TransferScope::All));
     assert_eq!(world.numbers(), [2]);
-    world.handle(PlannerEvent::Resume(PauseScope::Job(JobId(1))));
+    world.handle(PlannerEvent::Resume(TransferScope::Only(JobId(1))));
     assert_eq!(world.numbers(), [1]);
 }
 
@@ -167,7 +167,7 @@ fn job_expires_if_no_chunk_arrives_for_its_ttl() {
     world.started();
     world.pass(9 * SECOND);
     world.handle(PlannerEvent::Arrived(RequestId(2)));
-    world.handle(PlannerEvent::Pause(PauseScope::All));
+    world.handle(PlannerEvent::Pause(TransferScope::All));
     assert_eq!(world.actions(), [PlannerAction::Abandon(RequestId(1))]);
     assert_eq!(world.planner.wake_at(), Some(world.now.after(10 * SECOND)));
     world.pass(10 * SECOND);

@@ -1,11 +1,11 @@
 //! A planner with a simulated clock, for tests.
 
 use larder_core::{ChunkId, NodeId};
-use larder_policy::Tick;
 use larder_policy::plan::{
-    Amount, ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, Priority,
+    ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, Priority,
     RequestFailure, RequestId, TransferRequest, Urgency,
 };
+use larder_policy::{Amount, Tick};
 use std::time::Duration;
 
 pub const SIZE_BYTES: u32 = 256 << 10;

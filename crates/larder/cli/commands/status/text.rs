@@ -4,7 +4,7 @@
 use crate::cli::commands::limit::{mode, summary};
 use crate::cli::commands::push::add_changes;
 use crate::cli::output::{Fields, Table, count, duration, files, number, size};
-use crate::control::fetches::{self, CauseAnswer, TransferAnswer, Transfers};
+use crate::control::fetches::{CauseAnswer, TransferAnswer, Transfers};
 use crate::control::limits::LimitsAnswer;
 use crate::control::status::{LockAnswer, PathStatus, ServerAnswer, StatusAnswer, StoredPath};
 use crate::time::local;
@@ -198,7 +198,7 @@ fn row(file: &TransferAnswer) -> [String; 6] {
     let speed = format!("{}/s", size(file.speed_bytes_per_s));
     let why = file.why.as_ref().map_or_else(String::new, |why| format!(": {why}"));
     [
-        fetches::word(file.state).to_owned(),
+        file.state.word().to_owned(),
         format!("{} %", file.percent),
         size(file.total_bytes),
         if is_active { speed } else { String::new() },
