@@ -4,9 +4,9 @@
 //! has taken effect.
 
 use crate::Door;
-use larder_core::NodeId;
+use larder_core::{Cursor, ErrorKind, NodeId, Result};
 use larder_store::catalog::Attrs;
-use larder_store::{CatalogChange, Op};
+use larder_store::{Catalog, CatalogChange, Op};
 use parking_lot::RwLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -128,6 +128,19 @@ impl Subscribers {
         let settle: Vec<Settle> =
             self.0.read().subscribers.iter().filter_map(|subscriber| subscriber.settle.clone()).collect();
         settle.iter().for_each(|settle| settle());
+    }
+}
+
+/// Returns up to `limit` changes after `followed`, and their end. Returns `None` if the feed does not reach
+/// back that far, or is damaged: its follower then has to read everything again.
+pub(crate) fn changes_after(
+    catalog: &dyn Catalog,
+    followed: &Cursor,
+    limit: usize,
+) -> Result<Option<(Vec<CatalogChange>, Cursor)>> {
+    match catalog.changes(followed, limit) {
+        Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => Ok(None),
+        found => found.map(Some),
     }
 }
 

@@ -6,7 +6,8 @@ use crate::{HeldContents, Tree};
 use bytes::Bytes;
 use larder_core::manifest::LocatedExtent;
 use larder_core::{
-    ChunkId, Error, ErrorKind, Extent, Head, LazyManifest, Node, NodeId, PageWalk, Result, chunker,
+    ChunkId, Error, ErrorKind, Extent, Head, LazyManifest, ManifestCursor, ManifestEntry, Node, NodeId,
+    PageWalk, Result, chunker,
 };
 use larder_store::ChunkStore;
 use std::collections::HashMap;
@@ -66,7 +67,7 @@ impl Contents {
     fn fetch_after(&self, error: &Error, of: NodeId) -> Option<&Fetch> {
         // The other side may still have a good copy of a chunk that is missing or damaged here.
         let may_be_there = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt);
-        self.fetch().filter(|fetch| may_be_there && fetch.may_have(of))
+        self.fetch().filter(|fetch| may_be_there && fetch.source().may_have(of))
     }
 
     /// Returns a verified chunk of file `of` if it is on this device; `None` if only the server has it.
@@ -261,4 +262,19 @@ pub(super) fn read_extent(
     }
     let len = rest.min(max_bytes) as usize;
     Ok(Some(body.slice(skip as usize..skip as usize + len)))
+}
+
+/// Returns the part of a content that begins at `offset`, at most 1 MiB. Returns `None` at the end.
+///
+/// # Errors
+/// Same as [`ContentHasher::step`].
+pub(super) fn next_part(
+    trail: &mut ManifestCursor,
+    offset: u64,
+    chunks: &dyn ChunkStore,
+) -> Result<Option<Bytes>> {
+    let read = |id: &ChunkId| chunks.get(id).map(Some);
+    let Some(found) = trail.locate(offset, read)?.map(ManifestEntry::located) else { return Ok(None) };
+    let bytes = read_extent(found, offset, u64::MAX, |id, _| read(id))?;
+    bytes.map(Some).ok_or_else(|| Error::corrupt("a part of the content is empty"))
 }

@@ -69,10 +69,8 @@ impl Favourites<'_> {
                 return Ok(());
             }
             let ops = marks.into_iter().map(|node| mark(user, node, false)).collect();
-            let durability = Durability::Power;
-            let commit = Commit { at: self.clock.now(), op_id: None, expect: Vec::new(), ops, durability };
             // Requests at the same time may have exceeded the limit, so there can be more.
-            self.catalog.commit(commit)?;
+            self.catalog.commit(Commit::new(self.clock.now(), ops, Durability::Power))?;
         }
     }
 }

@@ -58,6 +58,6 @@ impl Drive {
         let Some(fetch) = self.fetching() else { return self.held().device_names(file) };
         let is_lacking = matches!(self.local_state(file)?.0, LocalState::Partial | LocalState::OnlineOnly);
         let path = if is_lacking { self.path_of(file.id).ok() } else { None };
-        Ok(path.map(|path| fetch.held_by(&path)).unwrap_or_default())
+        Ok(path.map(|path| fetch.source().held_by(&path)).unwrap_or_default())
     }
 }

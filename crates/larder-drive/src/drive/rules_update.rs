@@ -26,11 +26,7 @@ impl RulesUpdate<'_> {
         let subscribers = self.subscribers;
         let Some(update) = &mut self.update else { return Ok(()) };
         if let Some(op) = update.record(ruled) {
-            let at = self.clock.now();
-            let ops = vec![op];
-            let durability = Durability::Power;
-            let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability };
-            self.catalog.commit(commit)?;
+            self.catalog.commit(Commit::new(self.clock.now(), vec![op], Durability::Power))?;
             update.apply(ruled);
         }
         let has_changed = update.report(known, |changes| subscribers.notify(changes))?;

@@ -4,7 +4,7 @@
 //! Dropping an upload aborts it: the old file stays, and garbage collection removes the chunks already
 //! stored.
 
-use super::content::read_extent;
+use super::content::next_part;
 use super::read::append_part;
 use crate::fragment::Fragment;
 use crate::rechunk::{Material, Rechunker};
@@ -237,12 +237,9 @@ impl SealedUpload {
     /// # Errors
     /// Errors of [`larder_store::ChunkStore::get`].
     pub fn read(&self, mut visit: impl FnMut(&[u8])) -> Result<()> {
-        let chunk = |id: &ChunkId| self.drive.chunks().get(id).map(Some);
         let mut trail = ManifestCursor::new(&self.head)?;
         let mut at = 0;
-        while let Some(found) = trail.locate(at, chunk)? {
-            let bytes = read_extent(found.located(), at, u64::MAX, |id, _| chunk(id))?;
-            let bytes = bytes.ok_or_else(|| Error::corrupt("content is shorter than its head says"))?;
+        while let Some(bytes) = next_part(&mut trail, at, self.drive.chunks())? {
             visit(&bytes);
             at += bytes.len() as u64;
         }

@@ -6,9 +6,9 @@
 use super::readers::{Bodies, ReadCallback, Reader, WaitingRead};
 use super::reading_program::{Program, ReadContext};
 use super::scheduler::Scheduler;
-use super::{Fetch, FetchState, ending};
+use super::{ChunkSource, Fetch, FetchState, ending};
 use bytes::Bytes;
-use larder_core::{ChunkId, DrivePath, Error, NodeId, Result, chunker};
+use larder_core::{ChunkId, Error, NodeId, Result, chunker};
 use larder_policy::plan::{PlannerEvent, TransferRequest, Urgency};
 use larder_policy::retry::URGENT_CEILING;
 use larder_policy::{Amount, ReadWait, Tick, TransferScope};
@@ -107,24 +107,9 @@ impl Fetch {
         }
     }
 
-    /// Returns true if the other side may have chunks of file `of`.
-    pub(crate) fn may_have(&self, of: NodeId) -> bool {
-        self.shared.source.may_have(of)
-    }
-
-    /// Returns why no chunk of a file can be fetched now, if that is known.
-    pub(crate) fn refusal(&self, of: NodeId) -> Option<Error> {
-        self.shared.source.refusal(of)
-    }
-
-    /// Returns the name of a device from which chunks can come.
-    pub(crate) fn device_name(&self, id: &str) -> Result<String> {
-        self.shared.source.device_name(id)
-    }
-
-    /// Returns the names of the devices that have published a file, as the server says.
-    pub(crate) fn held_by(&self, path: &DrivePath) -> Vec<String> {
-        self.shared.source.held_by(path)
+    /// Returns where chunks come from.
+    pub(crate) fn source(&self) -> &dyn ChunkSource {
+        &*self.shared.source
     }
 
     /// Returns the chunks that have arrived and are not stored yet.

@@ -132,9 +132,7 @@ impl RecordWriter {
         if ops.is_empty() {
             return Ok(());
         }
-        let durability = Durability::Process;
-        let commit = Commit { at: self.clock.now(), op_id: None, expect: Vec::new(), ops, durability };
-        self.catalog.commit(commit).map(drop)
+        self.catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process)).map(drop)
     }
 }
 

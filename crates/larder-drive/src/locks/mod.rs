@@ -360,6 +360,5 @@ fn commit(catalog: &dyn Catalog, at: Timestamp, changes: impl Iterator<Item = Lo
     if ops.is_empty() {
         return Ok(());
     }
-    let durability = Durability::Process;
-    catalog.commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability }).map(drop)
+    catalog.commit(Commit::new(at, ops, Durability::Process)).map(drop)
 }

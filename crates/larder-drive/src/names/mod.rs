@@ -16,6 +16,7 @@ mod sorted;
 
 pub(crate) use memory::NameMemory;
 
+use crate::events::changes_after;
 use larder_core::{Error, ErrorKind, Location, Result, stop};
 use larder_store::catalog::{Cursor, PAGE};
 use larder_store::{Catalog, CatalogChange};
@@ -146,14 +147,9 @@ impl SearchableNames {
             known.links = known.names.count().saturating_sub(self.catalog.counts()?.nodes);
             return Ok(false);
         }
-        let (changes, end) = match self.catalog.changes(followed, PAGE) {
-            Ok(found) => found,
-            // The feed does not reach back that far, or is damaged.
-            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
-                *known = KnownNames::default();
-                return Ok(false);
-            }
-            Err(error) => return Err(error),
+        let Some((changes, end)) = changes_after(&*self.catalog, followed, PAGE)? else {
+            *known = KnownNames::default();
+            return Ok(false);
         };
         changes.iter().for_each(|change| self.follow(change, &mut known.names));
         known.followed = Some(end);

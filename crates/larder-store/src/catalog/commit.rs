@@ -33,6 +33,11 @@ pub struct Commit {
 }
 
 impl Commit {
+    /// Creates a commit without preconditions or an idempotency key.
+    pub fn new(at: Timestamp, ops: Vec<Op>, durability: Durability) -> Self {
+        Self { at, op_id: None, expect: Vec::new(), ops, durability }
+    }
+
     /// Returns a commit that succeeds, without effect, only if the operation `id` was carried out.
     pub(super) fn probe(id: OpId) -> Self {
         // A completed operation succeeds whatever its preconditions; for any other id this one never holds.

@@ -6,6 +6,7 @@
 use super::content_hasher::needs_record;
 use super::{commit, stored_hash};
 use crate::Clock;
+use crate::events::changes_after;
 use larder_core::{Cursor, ErrorKind, Head, Node, NodeId, Result};
 use larder_store::catalog::{OldVersion, RawTable};
 use larder_store::{Catalog, CatalogChange, Op};
@@ -50,14 +51,9 @@ impl HashBacklog {
             self.begin_pass(clock);
             return Ok(false);
         };
-        let (changes, end) = match catalog.changes(followed, PAGE) {
-            Ok(found) => found,
-            // The feed does not reach back that far, or is damaged.
-            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
-                self.followed = None;
-                return Ok(false);
-            }
-            Err(error) => return Err(error),
+        let Some((changes, end)) = changes_after(catalog, followed, PAGE)? else {
+            self.followed = None;
+            return Ok(false);
         };
         let is_current = changes.len() < PAGE;
         let changed: BTreeSet<NodeId> = changes.iter().filter_map(changed_node).collect();

@@ -1,9 +1,8 @@
 //! Reads one content and hashes it, a part at a time. `background` does this for all files in turn. A
 //! request that needs a hash at once does it for its file.
 
-use crate::drive::content::read_extent;
-use bytes::Bytes;
-use larder_core::{ChunkId, Error, Head, ManifestCursor, ManifestEntry, Result};
+use crate::drive::content::next_part;
+use larder_core::{ChunkId, Head, ManifestCursor, Result};
 use larder_store::ChunkStore;
 
 /// The longest file that gets a hash, in bytes. Mounts have the same limit. A short list can name one chunk
@@ -44,19 +43,4 @@ impl ContentHasher {
         self.hasher.update(&bytes);
         Ok(None)
     }
-}
-
-/// Returns the part of a content that begins at `offset`, at most 1 MiB. Returns `None` at the end.
-///
-/// # Errors
-/// Same as [`ContentHasher::step`].
-pub(super) fn next_part(
-    trail: &mut ManifestCursor,
-    offset: u64,
-    chunks: &dyn ChunkStore,
-) -> Result<Option<Bytes>> {
-    let read = |id: &ChunkId| chunks.get(id).map(Some);
-    let Some(found) = trail.locate(offset, read)?.map(ManifestEntry::located) else { return Ok(None) };
-    let bytes = read_extent(found, offset, u64::MAX, |id, _| read(id))?;
-    bytes.map(Some).ok_or_else(|| Error::corrupt("a part of the content is empty"))
 }

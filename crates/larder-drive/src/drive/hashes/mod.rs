@@ -18,8 +18,9 @@ mod content_hasher;
 
 pub(crate) use background::ContentHashes;
 
+use super::content::next_part;
 use crate::{DriveParts, HeldContents};
-use content_hasher::{ContentHasher, needs_record, next_part};
+use content_hasher::{ContentHasher, needs_record};
 use larder_core::{ChunkId, Error, ErrorKind, Head, ManifestCursor, Result, Timestamp, stop};
 use larder_store::catalog::{HeldContent, RawTable};
 use larder_store::{Catalog, Commit, Durability, Op};
@@ -154,6 +155,5 @@ impl Hashes {
 
 /// Changes records about hashes. A power cut may undo it, because they can be computed again.
 fn commit(catalog: &dyn Catalog, at: Timestamp, ops: Vec<Op>) -> Result<()> {
-    let durability = Durability::Process;
-    catalog.commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability }).map(drop)
+    catalog.commit(Commit::new(at, ops, Durability::Process)).map(drop)
 }

@@ -74,7 +74,7 @@ impl HeldContents {
 
     /// Returns the name of a device that holds contents of the project; an empty one if it was removed.
     pub fn device_name(&self, id: &str) -> Result<String> {
-        self.fetch().map_or_else(|| Ok(String::new()), |fetch| fetch.device_name(id))
+        self.fetch().map_or_else(|| Ok(String::new()), |fetch| fetch.source().device_name(id))
     }
 
     /// Returns the names of the devices that have published a file. Those that were removed are left out.
@@ -102,7 +102,7 @@ impl HeldContents {
         if self.content(file)?.is_none() {
             return Ok(());
         }
-        match fetch.refusal(file.id) {
+        match fetch.source().refusal(file.id) {
             Some(refusal) if self.lacks(head)? => Err(refusal),
             _ => Ok(()),
         }
@@ -112,7 +112,7 @@ impl HeldContents {
     pub fn check_chunks(&self, of: NodeId, ids: &[ChunkId]) -> Result<()> {
         match self.fetch() {
             Some(fetch) if !self.parts.chunks.missing(ids)?.is_empty() => {
-                fetch.refusal(of).map_or(Ok(()), Err)
+                fetch.source().refusal(of).map_or(Ok(()), Err)
             }
             _ => Ok(()),
         }

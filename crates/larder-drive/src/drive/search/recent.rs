@@ -1,7 +1,8 @@
 //! The files of a project that changed last. They are in memory from the first question on, and then follow
 //! the change feed, so commits do nothing for them.
 
-use larder_core::{ErrorKind, NodeId, Result, Timestamp, existing, stop};
+use crate::events::changes_after;
+use larder_core::{NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::{Cursor, PAGE};
 use larder_store::{Catalog, CatalogChange};
 use parking_lot::Mutex;
@@ -67,13 +68,8 @@ impl KnownFiles {
         for _ in 0..CHANGE_PAGES_MAX {
             stop::check()?;
             let Some(followed) = &self.followed else { return self.read_all(catalog) };
-            let (changes, end) = match catalog.changes(followed, PAGE) {
-                Ok(found) => found,
-                // The feed does not reach back that far, or is damaged.
-                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
-                    return self.read_all(catalog);
-                }
-                Err(error) => return Err(error),
+            let Some((changes, end)) = changes_after(catalog, followed, PAGE)? else {
+                return self.read_all(catalog);
             };
             for change in &changes {
                 if let CatalogChange::Named { node, .. } | CatalogChange::Content(node) = change {

@@ -3,6 +3,7 @@
 
 use super::orders::{Orders, SortKey, numbers};
 use super::{ListStart, SortBy, SortOrder};
+use crate::events::changes_after;
 use larder_core::{Cursor, Error, ErrorKind, Name, NodeId, Result, existing, stop};
 use larder_store::{Catalog, CatalogChange, DirEntry};
 use std::collections::HashSet;
@@ -116,13 +117,8 @@ impl FolderIndex {
 
     /// Looks up the names that the next changes may concern.
     fn follow(&mut self, catalog: &dyn Catalog) -> Result<bool> {
-        let (changes, end) = match catalog.changes(&self.followed, self.step_len) {
-            Ok(found) => found,
-            // The feed does not reach back that far, or is damaged.
-            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
-                return self.start_again(catalog);
-            }
-            Err(error) => return Err(error),
+        let Some((changes, end)) = changes_after(catalog, &self.followed, self.step_len)? else {
+            return self.start_again(catalog);
         };
         let is_end = changes.len() < self.step_len;
         self.behind += changes.len();
