@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const FILES_MAX: usize = 8;
 
 /// The crates and types that have more such files, with their number. It may only fall.
-const CEILINGS: [(&str, &str, usize); 3] =
-    [("larder-store", "KvCatalog", 15), ("larder-store", "Txn", 16), ("larder-sync", "Mirror", 13)];
+const CEILINGS: [(&str, &str, usize); 0] = [];
 
 /// Describes the types with too many files, and the ceilings that can be lower.
 pub fn too_wide(sources: &[Source]) -> Vec<String> {

@@ -99,10 +99,13 @@ pub fn is_within(catalog: &dyn Catalog, id: NodeId, top: NodeId) -> Result<bool>
 mod tests {
     use super::*;
     use larder_core::{Head, Name, Node, NodeContent, NodeKind, Timestamp};
+    use larder_protocol::RemoteChange;
     use larder_store::catalog::{NewNode, NodeWithXattrs, Unlink};
     use larder_store::faulty::{Faults, Faulty};
     use larder_store::memory::MemoryKv;
     use larder_store::{Commit, Durability, KvCatalog, Op};
+    use larder_sync::outbox::{MirrorStore, adopt};
+    use std::sync::Arc;
 
     const ROOT: NodeId = NodeId::ROOT;
 
@@ -131,16 +134,19 @@ mod tests {
 
     #[test]
     fn folders_in_a_cycle_are_not_below_others() {
-        let catalog = open();
-        let outer = make(&catalog, ROOT, "outer", NodeContent::None);
-        let inner = make(&catalog, outer, "inner", NodeContent::None);
-        assert!(is_within(&catalog, inner, outer).expect("the folders are readable"));
+        let shared = Arc::new(open());
+        let catalog = &*shared;
+        let outer = make(catalog, ROOT, "outer", NodeContent::None);
+        let inner = make(catalog, outer, "inner", NodeContent::None);
+        assert!(is_within(catalog, inner, outer).expect("the folders are readable"));
         // The server moved `inner` to the root and `outer` into it. The device knows only the second change.
         let node = catalog.node(outer).expect("node exists");
-        let node = Node { parent: inner, version: node.version + 1, ..node };
-        run(&catalog, Op::Adopt { node: Box::new(NodeWithXattrs::new(node, Vec::new())), is_new: false });
+        let moved = Node { parent: inner, version: node.version + 1, ..node };
+        let store = MirrorStore::new(shared.clone());
+        let change = RemoteChange::Node(Box::new(NodeWithXattrs::new(moved, Vec::new())));
+        store.edit(Timestamp(1), Durability::Process, |txn| adopt(txn, change)).expect("the move is stored");
         assert_eq!(catalog.node(outer).expect("node exists").parent, inner);
-        assert!(!is_within(&catalog, inner, ROOT).expect("the walk ends"));
+        assert!(!is_within(catalog, inner, ROOT).expect("the walk ends"));
     }
 
     #[test]

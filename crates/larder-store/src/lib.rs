@@ -1,7 +1,7 @@
 //! Storage: the chunk store and the catalog, each behind a trait, with backends in memory and on disk.
 //!
-//! [`ChunkStore`], [`Catalog`] and [`ProjectStore`], which has both for each project, are the only `dyn`
-//! seams of Larder. All calls block: asynchronous callers run them on a blocking thread.
+//! The traits are [`ChunkStore`], [`Catalog`] and [`ProjectStore`], which has both for each project. All
+//! calls block: asynchronous callers run them on a blocking thread.
 //!
 //! This crate uses no network, and does not decide how a drive behaves: `larder-drive` does, on top of it.
 

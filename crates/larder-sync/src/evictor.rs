@@ -3,12 +3,13 @@
 //! Only chunks that the server has, too, are evicted; unsent changes stay. One thread does this, in turn with
 //! the maintenance jobs.
 
+use crate::outbox::MirrorStore;
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, NodeId, NodeKind, Result};
 use larder_drive::maintenance::{Maintenance, MaintenanceLock};
 use larder_drive::{DeviceRules, Drive, Pinned, Stoppable, Subtree, Worker};
 use larder_policy::rules::{Decision, Placement};
 use larder_store::capacity::EvictionReason;
-use larder_store::catalog::{Cursor, Outbox};
+use larder_store::catalog::Cursor;
 use larder_store::log::{self, Evicted, EvictionTarget, LogStore};
 use larder_store::{Capacity, Catalog, CatalogChange, ChunkStore, KvCatalog};
 use std::collections::{HashMap, HashSet};
@@ -95,6 +96,7 @@ struct EvictionTask {
     room: Arc<Capacity>,
     store: Arc<LogStore>,
     catalog: Arc<KvCatalog>,
+    outbox: MirrorStore,
     drive: Arc<Drive>,
     lock: Arc<MaintenanceLock>,
     history_ns: i64,
@@ -121,7 +123,8 @@ impl Evictor {
     /// `history_ns` if there is space.
     pub fn start(room: Arc<Capacity>, jobs: &Maintenance, history_ns: i64) -> Result<Self> {
         let Maintenance { drive, store, catalog, lock, .. } = jobs.clone();
-        let evicting = Arc::new(EvictionTask { room, store, catalog, drive, lock, history_ns });
+        let outbox = MirrorStore::new(catalog.clone());
+        let evicting = Arc::new(EvictionTask { room, store, catalog, outbox, drive, lock, history_ns });
         let worker = Worker::spawn("larder-evict", &evicting, EvictionTask::run)?;
         Ok(Self { evicting, worker })
     }
@@ -239,7 +242,7 @@ impl EvictionTask {
         // The cursor comes first: later changes may be missing in the following reads.
         let since = self.catalog.now()?;
         let requested = self.drive.fetching().map(|fetch| fetch.unfinished()).unwrap_or_default();
-        let queued = self.catalog.queue_state()?.len;
+        let queued = self.outbox.queue_state()?.len;
         let mut in_use = HashSet::from_iter(self.drive.files_in_use().writers());
         in_use.extend(requested.iter().copied());
         if let Some(placements) = self.drive.placements() {
@@ -341,7 +344,9 @@ impl EvictionTask {
     }
 
     fn mark(&self, protected_set: &ProtectedSet, live: log::Mark<'_>) -> Result<u64> {
-        self.catalog.mark_own(&*self.store, &protected_set.in_use, |id| live(id))
+        let mut own = self.outbox.marked_nodes().collect::<Result<HashSet<NodeId>>>()?;
+        own.extend(&protected_set.in_use);
+        self.catalog.mark_own(&*self.store, &own, |id| live(id))
     }
 }
 

@@ -1,15 +1,14 @@
-//! Follows the change feed of a server and applies it to a device's mirror. The changes are committed through
-//! [`Drive`], so they reach subscribers like all other changes. The follower also requests the first
-//! ids for new files, if the server refused them when the mirror was opened.
+//! Follows the change feed of a server and applies it to a device's mirror. The follower also requests the
+//! first ids for new files, if the server refused them when the mirror was opened.
 
 use crate::crawler::NamespaceCrawler;
 use crate::{Mirror, SyncParts};
 use larder_core::{Error, ErrorKind, NodeId, Result, Timestamp};
-use larder_drive::{Actor, Drive, Stoppable, Worker};
+use larder_drive::{Drive, Stoppable, Worker};
 use larder_policy::Tick;
 use larder_policy::retry::{Retry, SYNC_CEILING};
 use larder_protocol::Origin;
-use larder_store::{CatalogChange, Durability, Op};
+use larder_store::CatalogChange;
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,7 +34,6 @@ struct FollowTask {
     drive: Arc<Drive>,
     mirror: Arc<Mirror>,
     origin: Arc<dyn Origin>,
-    actor: Actor,
     crawler: NamespaceCrawler,
     ended: Mutex<bool>,
     wake: Condvar,
@@ -52,13 +50,7 @@ struct FollowTask {
 impl FeedFollower {
     /// Starts applying the changes of the server to the drive.
     pub fn start(parts: SyncParts) -> Result<Self> {
-        let SyncParts { drive, mirror, origin, actor } = parts;
-        let weak = Arc::downgrade(&drive);
-        mirror.set_listener(Box::new(move |changes| {
-            if let Some(drive) = weak.upgrade() {
-                drive.subscribers().notify(changes);
-            }
-        }));
+        let SyncParts { drive, mirror, origin, .. } = parts;
         let random = drive.clone();
         let crawler = NamespaceCrawler::start(mirror.clone(), move || random.jitter())?;
         let disconnects = AtomicU64::new(0);
@@ -66,7 +58,6 @@ impl FeedFollower {
             drive,
             mirror,
             origin,
-            actor,
             crawler,
             ended: Mutex::new(false),
             wake: Condvar::new(),
@@ -167,7 +158,7 @@ impl FollowTask {
     /// here may stand for other rules.
     fn follow(&self, has_rules: bool) -> Result<()> {
         let _span = tracing::debug_span!("follow").entered();
-        catch_up(&self.drive, &self.mirror, &self.actor, |changes| self.crawler.add_folders(changes))?;
+        catch_up(&self.drive, &self.mirror, |changes| self.crawler.add_folders(changes))?;
         *self.synced_at.lock() = Some(self.drive.now());
         if !has_rules {
             self.adopt_rules()?;
@@ -210,34 +201,24 @@ impl FollowTask {
     }
 }
 
-/// Applies all pending changes of the server as `actor`. Calls `on_commit` with the changes of each commit.
-///
-/// # Errors
-/// Returns errors of the server and of the drive. Changes that were committed before the error stay.
-pub fn catch_up(
-    drive: &Drive,
-    mirror: &Mirror,
-    actor: &Actor,
-    on_commit: impl Fn(&[CatalogChange]),
-) -> Result<()> {
-    let commit = |ops: Vec<Op>| -> Result<Vec<CatalogChange>> {
-        let committed = drive.commit(actor, Vec::new(), ops, Durability::Process)?;
-        on_commit(&committed.changes);
-        Ok(committed.changes)
-    };
+/// Applies all pending changes of the server. Calls `on_commit` with the changes of each commit. Those that
+/// were committed before an error stay.
+pub fn catch_up(drive: &Drive, mirror: &Mirror, on_commit: impl Fn(&[CatalogChange])) -> Result<()> {
     loop {
-        match mirror.follow(CHANGES, |ops| commit(ops).map(drop)) {
-            Ok(true) => {}
-            Ok(false) => {
-                drive.quota().set_server_space(mirror.space());
-                return Ok(());
+        match mirror.follow(CHANGES) {
+            Ok((changes, more)) => {
+                on_commit(&changes);
+                if !more {
+                    drive.quota().set_server_space(mirror.space());
+                    return Ok(());
+                }
             }
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 tracing::info!("change feed no longer reaches back to the cursor; reconciling everything");
                 let mut unnamed = HashSet::new();
-                let compared = mirror.compare(|ops| {
-                    note_unnamed(&mut unnamed, &commit(ops)?);
-                    Ok(())
+                let compared = mirror.compare(|changes| {
+                    on_commit(changes);
+                    note_unnamed(&mut unnamed, changes);
                 });
                 report_removed(mirror, &unnamed);
                 compared?;

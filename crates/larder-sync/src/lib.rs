@@ -1,6 +1,7 @@
 //! The device side of a drive whose files are at a server: keeps both in agreement.
 //!
-//! - [`Mirror`] is the catalog of the drive: a local copy of the server's, with an outbox of local changes.
+//! - [`Mirror`] is the catalog of the drive: a local copy of the server's, with an
+//!   [`outbox`] of local changes.
 //! - [`FeedFollower`] applies the server's changes, and [`Pusher`] sends those of the device.
 //! - [`conflict`] resolves conflicts when the server refuses changes.
 //! - [`Pinner`] fetches pinned files, and [`Evictor`] drops chunks when the cache is full.
@@ -23,6 +24,7 @@ pub mod evictor;
 pub mod folder;
 mod follower;
 pub mod mirror;
+pub mod outbox;
 mod parallel;
 mod pinner;
 mod publish;
@@ -36,7 +38,7 @@ pub use conflict::{ConflictPolicy, ResolveOptions, RetryStage};
 pub use download::{Download, PART_SUFFIX};
 pub use evictor::Evictor;
 pub use follower::{FeedFollower, catch_up};
-pub use mirror::{ChangeListener, Mirror, PushOutcome};
+pub use mirror::{Mirror, PushOutcome};
 pub use pinner::Pinner;
 pub use publish::{FindChunk, Publication, PublishSettings, PublishStatus};
 pub use push::{ConflictSettings, Label, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 /// A device's drive and the server that it mirrors.
 #[derive(Clone)]
+#[non_exhaustive]
 pub struct SyncParts {
     /// The drive. Its catalog is `mirror`.
     pub drive: Arc<Drive>,
@@ -14,6 +15,14 @@ pub struct SyncParts {
     pub mirror: Arc<Mirror>,
     /// The server.
     pub origin: Arc<dyn Origin>,
-    /// The actor that commits the changes and the answers of the server.
+    /// The actor that commits the changes of the tasks.
     pub actor: Actor,
+}
+
+impl SyncParts {
+    /// Joins the parts. From now on, `drive` learns of each state of the server that `mirror` stores.
+    pub fn new(drive: Arc<Drive>, mirror: Arc<Mirror>, origin: Arc<dyn Origin>, actor: Actor) -> Self {
+        mirror.drive.get_or_init(|| Arc::downgrade(&drive));
+        Self { drive, mirror, origin, actor }
+    }
 }

@@ -54,10 +54,10 @@ impl ConflictAnswer {
 /// `Invalid` for a drive that mirrors no server; `NotFound` if there is nothing at `path`; errors of the
 /// index.
 pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictAnswer>> {
-    let mirror = session(opened)?.mirror();
+    session(opened)?;
     // A mistyped path has no conflicts, either, which would look like good news.
     opened.drive.resolve(path)?;
-    let all = mirror.conflicts_below(&opened.drive, path)?;
+    let all = larder_sync::conflict::conflicts_below(&opened.drive, path)?;
     Ok(all.iter().map(|paths| ConflictAnswer::from_paths(paths, None)).collect())
 }
 
@@ -65,9 +65,10 @@ pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictAnswer>>
 ///
 /// # Errors
 /// `Invalid` for a drive that mirrors no server; errors of
-/// [`larder_sync::Mirror::resolve_conflict`].
+/// [`larder_sync::conflict::resolve_conflict`].
 pub fn resolve(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<ConflictAnswer> {
-    let settled = session(opened)?.mirror().resolve_conflict(&opened.drive, &actor::server(), path, keep)?;
+    session(opened)?;
+    let settled = larder_sync::conflict::resolve_conflict(&opened.drive, &actor::server(), path, keep)?;
     Ok(ConflictAnswer::from_paths(&settled, Some(keep)))
 }
 

@@ -71,7 +71,7 @@ struct MirroredProject<'a> {
 impl MirroredProject<'_> {
     fn report(&self, number: u64) -> Result<DeviceReport> {
         let drive = &*self.opened.drive;
-        let conflicts = self.sync.mirror().conflicts_below(drive, &DrivePath::default())?;
+        let conflicts = larder_sync::conflict::conflicts_below(drive, &DrivePath::default())?;
         let mut fetches = self.fetch.report(NodeId::ROOT);
         fetches.files.retain(|file| !file.progress.state.has_ended());
         Ok(DeviceReport {

@@ -15,7 +15,7 @@ use larder_http::system::clock::day;
 use larder_policy::{NetworkMode, Rate};
 use larder_protocol::{Origin, RulesRecord};
 use larder_remote::{CallCounts, CountedOrigin, HttpOrigin};
-use larder_store::catalog::Outbox;
+use larder_store::kv_catalog::Transactional;
 use larder_store::{Catalog, ChunkStore};
 use larder_sync::{
     ConflictPolicy, ConflictSettings, FeedFollower, Label, Mirror, Pinner, Publication, PublishSettings,
@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock, Weak};
 /// The parts from which a mirror is built.
 pub struct MirrorParts {
     /// The local catalog, with the outbox.
-    pub kept: Arc<dyn Outbox>,
+    pub kept: Arc<dyn Transactional>,
     /// The parts of the drive, without a mirror.
     pub drive: DriveParts,
     /// Stores fetched chunks.
@@ -122,7 +122,7 @@ impl RemoteSession {
         let device = server.device.clone();
         let recovered: Label = Box::new(move |at| format!("Recovered from {device}, {}", day(at)));
         let actor = actor::server();
-        let parts = SyncParts { drive: drive.clone(), mirror: mirror.clone(), origin, actor };
+        let parts = SyncParts::new(drive.clone(), mirror.clone(), origin, actor);
         let follower = FeedFollower::start(parts.clone())?;
         let pusher =
             Pusher::start(parts.clone(), ConflictSettings { label, recovered, policy: settings.policy })?;
@@ -187,11 +187,6 @@ impl RemoteSession {
     /// Returns true if files can be changed on this device.
     pub fn is_writable(&self) -> bool {
         self.mirror.is_writable()
-    }
-
-    /// Returns the mirror of the server's project.
-    pub fn mirror(&self) -> &Mirror {
-        &self.mirror
     }
 
     /// Returns the URL of the server.

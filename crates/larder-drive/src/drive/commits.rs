@@ -175,6 +175,32 @@ impl Commits {
         Ok(committed)
     }
 
+    /// Lets a mirror store the state of its server, which has made all checks. `commit` gets the time of the
+    /// commit, and returns the changes of which subscribers are notified.
+    pub fn store_server_state(
+        &self,
+        commit: impl FnOnce(Timestamp) -> Result<Vec<CatalogChange>>,
+    ) -> Result<Vec<CatalogChange>> {
+        let pending = self.horizon.begin(|| self.clock.now());
+        self.known_time.note_commit(pending.at());
+        commit(pending.at()).inspect(|changes| self.subscribers.notify(changes))
+    }
+
+    /// Does the same as [`Commits::store_server_state`], and returns only when every mount shows the changes,
+    /// as [`Commits::commit`] does. A request of a mount must not call it.
+    pub fn store_and_show_server_state(
+        &self,
+        commit: impl FnOnce(Timestamp) -> Result<Vec<CatalogChange>>,
+    ) -> Result<Vec<CatalogChange>> {
+        let pending = self.subscribers.pending_notification();
+        let changes = self.store_server_state(commit)?;
+        drop(pending);
+        if !changes.is_empty() {
+            self.subscribers.flush();
+        }
+        Ok(changes)
+    }
+
     /// Commits without a lock check, for files that passed it when they were opened.
     pub(crate) fn commit_unchecked(
         &self,

@@ -1,8 +1,8 @@
 //! The parts of a commit: preconditions, operations and their arguments.
 
 use super::{
-    Attrs, Author, Location, NewRecord, NodeTimes, NodeWithXattrs, OutboxStep, RawTable, ReconcileMarker,
-    RecordTable, RecordVersion, Redirect, Replace, Unlink, XattrMode,
+    Attrs, Author, Location, NewRecord, NodeTimes, RawTable, RecordTable, RecordVersion, Replace, Unlink,
+    XattrMode,
 };
 use crate::locks::{LockHolder, LockOp};
 use larder_core::{Head, Name, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp};
@@ -282,85 +282,6 @@ pub enum Op {
         node: NodeId,
         /// The folder and name that it gets.
         to: Location,
-    },
-    /// Resets the stored version of a node, so that the next state from the server counts as newer.
-    /// A server restored from a backup may report lower versions than before.
-    MarkStale {
-        /// The node. An unknown one, or one with unsent local changes, stays as it is.
-        node: NodeId,
-    },
-    /// Stores a node as the server sent it, with its times and version. An older version than the
-    /// stored one changes nothing. Only a mirror of a server's catalog uses this.
-    Adopt {
-        /// The node.
-        node: Box<NodeWithXattrs>,
-        /// Store the node even if it is not known yet.
-        is_new: bool,
-    },
-    /// Stores that a node has no name left at the server.
-    AdoptGone {
-        /// The node.
-        node: NodeId,
-    },
-    /// Stores the node that a name leads to at the server. Succeeds without effect on the name if the folder
-    /// is not known here.
-    AdoptName {
-        /// The folder; the server sends its times and counts separately.
-        parent: NodeId,
-        /// The name.
-        name: Name,
-        /// The node, or `None` if the name is free.
-        node: Option<Box<NodeWithXattrs>>,
-    },
-    /// Applies a change made on this device and queues it for the server. Only a mirror uses this
-    /// and the operations up to [`Op::Reconciled`].
-    Local(Box<Op>),
-    /// Records the server's ctime of a node after the server has applied this device's changes. The
-    /// node keeps its local times: they are equal, or belong to a change that is still queued.
-    RecordServerCtime {
-        /// The node.
-        node: NodeId,
-        /// Its ctime at the server.
-        ctime: Timestamp,
-    },
-    /// Starts a session: removes drafts that a crash left, and counts all entries as sent. `run` becomes part
-    /// of new idempotency keys. A device restored from a backup would otherwise change entries or reuse keys.
-    StartSession {
-        /// A random number.
-        run: u64,
-    },
-    /// Records that queued entries below a number may have reached the server.
-    Sent {
-        /// An entry number.
-        before: u64,
-        /// Entries below `before` that were not sent: later contents may still be coalesced with them. Those
-        /// that were queued while such an entry counted as sent are coalesced now.
-        except: Vec<u64>,
-    },
-    /// Removes entries that the server has applied. The server's state of the nodes that they touch
-    /// is adopted by the operations that follow.
-    Acknowledge {
-        /// The entry numbers; those no longer in the queue are skipped.
-        numbers: Vec<u64>,
-    },
-    /// Replaces the steps of a queued entry; without steps the entry is removed. Errors:
-    /// `NotFound`; `Exists` for the name in `moved`.
-    RewriteEntry {
-        /// The entry number.
-        number: u64,
-        /// The new steps.
-        steps: Vec<OutboxStep>,
-        /// A node, its old name and its new one, which later entries use too.
-        moved: Option<(NodeId, Location, Location)>,
-        /// Files whose later queued contents go to another file, which this entry creates.
-        redirected: Vec<Redirect>,
-        /// Folders whose contents move to another folder, which the server has or this entry creates.
-        merged: Vec<(NodeId, Box<NodeWithXattrs>)>,
-    },
-    /// Records that a full comparison with the server has ended.
-    Reconciled {
-        /// The newest doubt when the comparison began; a newer one stays.
-        doubt: ReconcileMarker,
     },
     /// Deletes history that ended before `before`: old versions, and deleted nodes with their
     /// contents. Only garbage collection calls this, before it marks.

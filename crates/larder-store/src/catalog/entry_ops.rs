@@ -1,5 +1,5 @@
-//! Converts entries of a device's outbox to the operations that its server commits. `kv_catalog/queue.rs`
-//! makes the entries from the operations of the device. A new kind of step needs both.
+//! Converts entries of a device's outbox to the operations that its server commits.
+//! `larder-sync/src/outbox/local.rs` makes the entries. A new kind of step needs both.
 
 use super::{
     Attrs, Expect, Location, NewNode, NodeWithXattrs, Op, OutboxEntry, OutboxStep, Removal, Replace, Unlink,
@@ -44,7 +44,7 @@ pub fn commit_of(entries: &[OutboxEntry]) -> Vec<Op> {
 }
 
 /// Returns the preconditions and operations that the server commits for one step.
-pub(crate) fn ops_of(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
+pub fn ops_of(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
     match step {
         OutboxStep::Create { at, node } => (vec![Expect::Alive(at.0)], create(at, *node)),
         OutboxStep::Content { node, was, head, mtime } => (

@@ -36,17 +36,7 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
         Op::SetContent { node, .. } => vec![ChangedNode { node: *node, deep: false, content: true }],
         Op::SetAttrs { node, .. } | Op::SetXattr { node, .. } => vec![member(*node)],
         Op::Undelete { to, .. } | Op::Revive { to, .. } => vec![member(to.0)],
-        Op::Local(op) => changed_nodes(catalog, op),
-        // The server has checked its own locks for these changes.
-        Op::Adopt { .. } | Op::AdoptName { .. } | Op::AdoptGone { .. } => Vec::new(),
-        Op::MarkStale { .. }
-        | Op::StartSession { .. }
-        | Op::Sent { .. }
-        | Op::Acknowledge { .. }
-        | Op::RewriteEntry { .. }
-        | Op::Reconciled { .. }
-        | Op::RecordServerCtime { .. }
-        | Op::SetTimes(_)
+        Op::SetTimes(_)
         | Op::Expect(_)
         | Op::By(_)
         | Op::MarkDone(_)

@@ -13,7 +13,6 @@ mod lock_targets;
 mod modes;
 mod outbox;
 mod pages;
-mod queue;
 pub mod record_keys;
 mod size;
 mod table;
@@ -21,8 +20,7 @@ mod versioned_records;
 
 pub use change::{CatalogChange, Committed};
 pub use commit::{Commit, Durability, Expect, NewNode, OPS_MAX, Op};
-pub use entry_ops::commit_of;
-pub(crate) use entry_ops::ops_of;
+pub use entry_ops::{commit_of, ops_of};
 pub use held::{HOLDERS_MAX, HeldContent, Holder};
 pub use history::{Arrival, Author, Deleted, FormerName, OldVersion, PastChangeVisitor};
 pub use larder_core::{
@@ -33,8 +31,6 @@ pub use lock_targets::{ChangedNode, changed_nodes, folders_above};
 pub use modes::{Replace, Unlink, XattrMode};
 pub use outbox::Outbox;
 pub use pages::{DirEntry, PAGE, entries, paged, records, versions, whole_pages};
-pub(crate) use queue::DeferredNumbers;
-pub use queue::{QueueState, QueuedEntry, ReconcileMarker, Redirect};
 pub use size::{Counts, KnownSize};
 pub use table::{RECORD_MAX_BYTES, RawRecord, RawTable};
 pub use versioned_records::{

@@ -57,43 +57,14 @@ pub mod settings {
     pub const LIMITS_OF_DEVICE: &str = "limit-device/";
 }
 
-/// Keys and values in [`RawTable::Mirror`](super::RawTable::Mirror). The keys of folders are 8 bytes long.
+/// Keys in [`RawTable::Mirror`](super::RawTable::Mirror). The keys of folders are 8 bytes long.
 pub mod mirror {
     /// The position in the server's change feed. Only a mirror has this record.
     pub const CURSOR: &[u8] = b"cursor";
-    /// The value of a folder of which only names that were looked up are known.
-    pub const SOME_NAMES: &[u8] = b"n";
-    /// The value of a folder of which all names are known.
-    pub const ALL_NAMES: &[u8] = b"a";
-    /// The same, but the server may have changed one of them since.
-    pub const OUTDATED_NAMES: &[u8] = b"o";
-}
-
-/// Keys in [`RawTable::Pushing`](super::RawTable::Pushing).
-pub mod pushing {
-    /// The range of ids for new nodes.
-    pub const RANGE: &[u8] = b"range";
-    /// The position in the server's feed behind the newest changes that it acknowledged, until the feed was
-    /// read up to there.
-    pub const ACKNOWLEDGED: &[u8] = b"acknowledged";
-    /// The progress of a comparison with the server, in JSON.
-    pub const COMPARISON: &[u8] = b"comparing";
-    /// The newest [`ReconcileMarker`](crate::catalog::ReconcileMarker), in JSON.
-    pub const RECONCILE_MARKER: &[u8] = b"doubt";
-    /// The numbers of entries that were deferred while later ones were sent, in JSON.
-    pub const DEFERRED_NUMBERS: &[u8] = b"kept-back";
 }
 
 /// Keys in [`RawTable::Rules`](super::RawTable::Rules).
 pub mod rules {
     /// On a device: its own rules. On a server, the keys are ids of devices.
     pub const OWN: &[u8] = b"own";
-}
-
-/// Values in [`RawTable::Removals`](super::RawTable::Removals).
-pub(crate) mod removals {
-    /// The node was removed at the server.
-    pub(crate) const AT_SERVER: &[u8] = b"t";
-    /// The first byte if the server has other content than the file had when it was removed here.
-    pub(crate) const UNSENT: u8 = b'u';
 }

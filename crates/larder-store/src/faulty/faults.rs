@@ -70,8 +70,8 @@ impl Faults {
         self.rules.lock().push(Rule { call, passes, fails, kind });
     }
 
-    /// Runs `act` once, right after the next [`Outbox::queued`](crate::catalog::Outbox::queued) has read the
-    /// queue. Simulates a concurrent change between that read and the caller's next step.
+    /// Runs `act` once, right after a mirror has next read its outbox. Simulates a concurrent change between
+    /// that read and the caller's next step.
     pub fn after_next_queued(&self, act: Box<dyn FnOnce() + Send>) {
         *self.after_queued.0.lock() = Some(act);
     }

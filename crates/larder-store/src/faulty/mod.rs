@@ -7,10 +7,12 @@ pub use faults::{Faults, StoreCall};
 
 use crate::catalog::{
     Arrival, Author, Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Deleted, DirEntry,
-    FormerName, KnownSize, Location, OldVersion, Op, Outbox, PastChangeVisitor, QueueState, QueuedEntry,
-    RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord,
+    FormerName, KnownSize, Location, OldVersion, Op, Outbox, PastChangeVisitor, RawRecord, RawTable,
+    RecordCursor, RecordScan, RecordTable, VersionedRecord,
 };
 use crate::chunks::{ChunkStore, Lease, Put};
+use crate::kv::KeyValue;
+use crate::kv_catalog::{ApplyOps, Transactional, TxnHooks};
 use crate::locks::LockTable;
 use bytes::Bytes;
 use larder_core::{ChunkId, Name, Node, NodeId, Result, Timestamp};
@@ -36,6 +38,14 @@ impl<S> Faulty<S> {
     fn counted<T>(&self, page: Vec<T>) -> Vec<T> {
         self.faults.count(page.len());
         page
+    }
+
+    fn committing(&self, commit: impl FnOnce() -> Result<Committed>) -> Result<Committed> {
+        self.faults.before_commit.run();
+        self.faults.check(StoreCall::Commit)?;
+        let committed = commit()?;
+        self.faults.check(StoreCall::CommitAnswer)?;
+        Ok(committed)
     }
 
     fn state(&self) -> Result<&S> {
@@ -117,11 +127,7 @@ impl<S: Catalog> Catalog for Faulty<S> {
     }
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
-        self.faults.before_commit.run();
-        self.faults.check(StoreCall::Commit)?;
-        let committed = self.inner.commit(commit)?;
-        self.faults.check(StoreCall::CommitAnswer)?;
-        Ok(committed)
+        self.committing(|| self.inner.commit(commit))
     }
 
     crate::forward_catalog!(this => this.read()?;
@@ -133,23 +139,19 @@ impl<S: Catalog> Catalog for Faulty<S> {
     crate::forward_catalog!(this => this.inner; locks, outbox);
 }
 
-impl<S: Outbox> Outbox for Faulty<S> {
-    fn queued(&self, number: u64, limit: usize) -> Result<Vec<QueuedEntry>> {
-        let entries = self.read()?.queued(number, limit)?;
+impl<S: Transactional> Transactional for Faulty<S> {
+    fn transact(&self, commit: Commit, hooks: &dyn TxnHooks, apply: &mut ApplyOps<'_>) -> Result<Committed> {
+        self.committing(|| self.inner.transact(commit, hooks, apply))
+    }
+
+    fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.read()?.value(key)
+    }
+
+    fn pairs(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
+        let pairs = self.read()?.pairs(prefix, after, limit)?;
         self.faults.after_queued.run();
-        Ok(entries)
-    }
-
-    fn queue_state(&self) -> Result<QueueState> {
-        self.read()?.queue_state()
-    }
-
-    fn queued_times(&self, node: NodeId, name: Option<&Name>) -> Result<u32> {
-        self.read()?.queued_times(node, name)
-    }
-
-    fn server_ctime(&self, node: NodeId) -> Result<Option<Timestamp>> {
-        self.read()?.server_ctime(node)
+        Ok(pairs)
     }
 }
 
@@ -179,12 +181,6 @@ mod tests {
         let below = Faults::default();
         let catalog = KvCatalog::open(index, Timestamp(0), (0, 0)).expect("the catalog opens");
         let catalog = Faulty::new(Faulty::new(catalog, below.clone()), Faults::default());
-        let ops = vec![Op::RecordServerCtime { node: NodeId::ROOT, ctime: Timestamp(5) }];
-        let at = Timestamp(1);
-        catalog
-            .commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process })
-            .expect("record was written");
-        assert_eq!(catalog.server_ctime(NodeId::ROOT).expect("ctime is readable"), Some(Timestamp(5)));
         below.fail(StoreCall::Read, 0, 1, ErrorKind::Unavailable);
         assert_eq!(catalog.prepare(&[]).expect_err("the catalog below fails").kind(), ErrorKind::Unavailable);
     }

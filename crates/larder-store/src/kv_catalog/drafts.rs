@@ -13,62 +13,33 @@ use std::collections::HashSet;
 /// The value of a draft's key if the folder had a name before, and so a history. Others have an empty value.
 const HAD_NAME: &[u8] = b"n";
 
-impl KvCatalog {
-    /// Removes the drafts that a crash left. Those of a device stay until it starts a session.
-    pub(super) fn drop_drafts(&self, at: Timestamp) -> Result<()> {
-        if self.is_mirror()? {
+/// Removes the drafts that a crash left. Those of a device stay until it starts a session.
+pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
+    if super::is_mirror(&*catalog.kv)? {
+        return Ok(());
+    }
+    loop {
+        let drafts = catalog.kv.scan(keys::DRAFTS, None, PAGE)?;
+        if drafts.is_empty() {
             return Ok(());
         }
-        loop {
-            let drafts = self.kv.scan(keys::DRAFTS, None, PAGE)?;
-            if drafts.is_empty() {
-                return Ok(());
-            }
-            let ops = drafts
-                .iter()
-                .map(|(key, _)| {
-                    let node = self.node(keys::decode_id(&key[1..])?)?;
-                    if node.is_folder() {
-                        return Ok(Op::Discard { node: node.id });
-                    }
-                    let name = node.name.ok_or_else(|| Error::corrupt("draft without a name"))?;
-                    Ok(Op::Unlink { parent: node.parent, name, what: Unlink::File })
-                })
-                .collect::<Result<_>>()?;
-            let durability = Durability::Process;
-            self.commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability })?;
-        }
+        let ops = drafts
+            .iter()
+            .map(|(key, _)| {
+                let node = catalog.node(keys::decode_id(&key[1..])?)?;
+                if node.is_folder() {
+                    return Ok(Op::Discard { node: node.id });
+                }
+                let name = node.name.ok_or_else(|| Error::corrupt("draft without a name"))?;
+                Ok(Op::Unlink { parent: node.parent, name, what: Unlink::File })
+            })
+            .collect::<Result<_>>()?;
+        let durability = Durability::Process;
+        catalog.commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability })?;
     }
 }
 
 impl Txn<'_> {
-    /// Removes the drafts that a crash left on a device, where only files can be drafts.
-    pub(super) fn drop_local_drafts(&mut self) -> Result<()> {
-        for key in self.keys_below(keys::DRAFTS, usize::MAX)? {
-            let node = self.node(keys::decode_id(&key[1..])?)?;
-            let name = node.name.ok_or_else(|| Error::corrupt("draft without a name"))?;
-            let op = Op::Unlink { parent: node.parent, name, what: Unlink::File };
-            self.apply_op(Op::Local(Box::new(op)), &Default::default())?;
-        }
-        Ok(())
-    }
-
-    /// Returns all folders above the drafts of a device; none on a server. A purge must keep them: a program
-    /// may still be writing a new file in a folder that the server has removed.
-    pub(super) fn folders_with_drafts(&self) -> Result<HashSet<NodeId>> {
-        let mut folders = HashSet::new();
-        if !self.is_mirror()? {
-            return Ok(folders);
-        }
-        for key in self.keys_below(keys::DRAFTS, usize::MAX)? {
-            let mut next = Some(self.node(keys::decode_id(&key[1..])?)?.parent);
-            while let Some(folder) = next.filter(|folder| folders.insert(*folder)) {
-                next = self.node_if(folder)?.map(|folder| folder.parent);
-            }
-        }
-        Ok(folders)
-    }
-
     /// Makes a folder a draft: takes its name, but keeps the history of that name.
     pub(super) fn conceal(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;
@@ -109,11 +80,7 @@ impl Txn<'_> {
         self.write(keys::draft(id), None);
         node.draft = false;
         // A commit that only removes names is accepted on a full disk.
-        self.committed.changes.push(CatalogChange::Unnamed {
-            parent: node.parent,
-            name: name.clone(),
-            node: id,
-        });
+        self.report(CatalogChange::Unnamed { parent: node.parent, name: name.clone(), node: id });
         if had_name {
             // A start does this, perhaps before the clock is right, and the purge deletes what seems old.
             let at = self.at.max(node.ctime);
@@ -186,9 +153,7 @@ impl Txn<'_> {
     fn had_name(&self, id: NodeId) -> Result<bool> {
         Ok(self.read(&keys::draft(id))?.as_deref() == Some(HAD_NAME))
     }
-}
 
-impl Txn<'_> {
     /// Checks that a folder can take names: neither it nor a folder above it is deleted. Otherwise a writer
     /// would not learn that its change is lost. A device may do it, because its server restores the folder.
     ///
@@ -241,8 +206,7 @@ impl Txn<'_> {
             return Ok(false);
         }
         let mut count = 0;
-        for key in self.keys_below(&keys::links(file.id), usize::MAX)? {
-            let (folder, name) = keys::place_of(&key)?;
+        for (folder, name) in self.links(file.id)? {
             // The file may have left it while it had no other.
             if self.entry(folder, &name)? == Some(file.id) {
                 if is_in_tree(folder)? {
@@ -255,7 +219,7 @@ impl Txn<'_> {
     }
 
     /// Returns true if the node is in the tree. A node that has, or had, several names is assumed to be.
-    pub(super) fn is_alive(&self, id: NodeId) -> Result<bool> {
+    pub fn is_alive(&self, id: NodeId) -> Result<bool> {
         Ok(depth_in_tree(id, |id| self.node_if(id))?.is_some())
     }
 
@@ -264,7 +228,7 @@ impl Txn<'_> {
     /// # Errors
     /// `Unavailable` if it is in a folder that is still hidden. If the copy or restore of that folder fails,
     /// nodes that the device puts there are lost with it.
-    pub(super) fn is_shown(&self, id: NodeId) -> Result<bool> {
+    pub fn is_shown(&self, id: NodeId) -> Result<bool> {
         let depth = depth_in_tree(id, |id| match self.node_if(id)? {
             Some(node) if node.draft && node.is_folder() => {
                 Err(Error::unavailable("the folder is still being copied or restored"))
@@ -279,7 +243,7 @@ impl Txn<'_> {
     }
 
     /// Returns true if the node was in the tree before this commit.
-    pub(super) fn was_alive(&self, id: NodeId) -> Result<bool> {
+    pub fn was_alive(&self, id: NodeId) -> Result<bool> {
         Ok(depth_in_tree(id, |id| self.node_before(id))?.is_some())
     }
 }

@@ -1,7 +1,7 @@
 //! Checks the preconditions of a commit.
 
-use super::keys;
 use super::txn::Txn;
+use super::{keys, versioned_records};
 use crate::catalog::{Commit, Expect, Op, RECORD_EXPECTS_MAX, RECORD_OPS_MAX};
 use larder_core::{Error, Result};
 
@@ -45,7 +45,9 @@ pub(super) fn check(txn: &mut Txn<'_>, expect: &Expect) -> Result<()> {
         Expect::Content(id, head) => txn.node_if(*id)?.is_some_and(|node| node.head() == Some(head)),
         Expect::Alive(id) => txn.is_shown(*id)?,
         Expect::Record(table, key, value) => txn.read(&keys::record(*table, key))? == *value,
-        Expect::Stored { table, key, version } => txn.record_version(*table, key)? == *version,
+        Expect::Stored { table, key, version } => {
+            versioned_records::record_version(txn, *table, key)? == *version
+        }
         // These depend on the operations: see `quota` and `locks`.
         Expect::Fits(_) | Expect::Unlocked(_) => true,
     };

@@ -17,12 +17,6 @@
 //! | `r` table:1 key | record |
 //! | `i` operation:16 | time of the commit |
 //! | `m` | `Totals` |
-//! | `p` number:8 | operation id and steps of an outbox entry |
-//! | `e` | `QueueState` |
-//! | `k` id:8 | `PendingMark` of a node |
-//! | `l` parent:8 name | `PendingMark` of a name |
-//! | `u` id:8 | the server's ctime of a node with local changes |
-//! | `s` id:8 | names of a mirrored file minus its link count |
 //! | `y` id:8 parent:8 name | empty; a name that the file got or had while it had several |
 //! | `g` table:1 key | versioned record |
 //! | `j` table:1 index:1 entry | empty; the entry is that of a record in an index |
@@ -32,6 +26,7 @@
 //! | `F` | how far the change feed was followed to give stamps |
 //! | `A` time:8 | the `Author` of changes from this time on; the newest time first |
 //! | `L` | `LastChange` |
+//! | `p`, `e`, `k`, `l`, `u`, `s` | left to the mirror of a device: `larder-sync/src/outbox/keys.rs` |
 
 use crate::catalog::record_keys::mirror;
 use crate::catalog::{RawTable, RecordTable};
@@ -48,12 +43,14 @@ const ENDED_BYTES: usize = 17;
 
 /// Key of the totals.
 pub(super) const TOTALS: &[u8] = b"m";
-/// Key of the outbox state.
-pub(super) const QUEUE_STATE: &[u8] = b"e";
 /// Key of the last version of a record.
 pub(super) const LAST_VERSION: &[u8] = b"V";
 /// Key of how far the change feed was followed.
 pub(super) const FOLLOWED: &[u8] = b"F";
+
+/// The prefix of the entries of a device's outbox. A value is an id and steps, `(u128, Vec<OutboxStep>)`.
+/// Garbage collection reads them, because a content may be nowhere else.
+pub const OUTBOX_PREFIX: &[u8] = b"p";
 
 /// Key of the newest change.
 pub(super) const LAST_CHANGE: &[u8] = b"L";
@@ -68,15 +65,10 @@ pub(super) const FORMER_NAMES: &[u8] = b"f";
 pub(super) const ARRIVALS: &[u8] = b"a";
 pub(super) const DRAFTS: &[u8] = b"o";
 pub(super) const OPERATIONS: &[u8] = b"i";
-pub(super) const QUEUE: &[u8] = b"p";
-pub(super) const MARKED_NODES: &[u8] = b"k";
 pub(super) const HEADS: &[u8] = b"H";
 pub(super) const ENTRIES: &[u8] = b"d";
 pub(super) const XATTRS: &[u8] = b"x";
-const MARKED_NAMES: &[u8] = b"l";
 pub(super) const RECORDS: &[u8] = b"r";
-const SERVER_CTIMES: &[u8] = b"u";
-const EXCESS_NAMES: &[u8] = b"s";
 const LINKS: &[u8] = b"y";
 const STORED: &[u8] = b"g";
 const INDEXES: &[u8] = b"j";
@@ -188,47 +180,8 @@ pub(super) fn index_of_records(table: RecordTable, index: u8) -> Vec<u8> {
     [INDEXES, &[table as u8, index]].concat()
 }
 
-/// Key of the record of which names of a mirrored folder are known.
-pub(super) fn known_names(folder: NodeId) -> Vec<u8> {
-    record(RawTable::Mirror, &folder.0.to_be_bytes())
-}
-
-/// Key of the record of how a mirrored node lost its last name.
-pub(super) fn removal(id: NodeId) -> Vec<u8> {
-    record(RawTable::Removals, &id.0.to_be_bytes())
-}
-
 pub(super) fn operation(id: OpId) -> Vec<u8> {
     [OPERATIONS, &id.0.to_be_bytes()].concat()
-}
-
-pub(super) fn queued(number: u64) -> Vec<u8> {
-    [QUEUE, &number.to_be_bytes()].concat()
-}
-
-pub(super) fn queue_number(key: &[u8]) -> Result<u64> {
-    let number = key[1..].try_into().map_err(|_| Error::corrupt("outbox key without a number"))?;
-    Ok(u64::from_be_bytes(number))
-}
-
-pub(super) fn mark_node(id: NodeId) -> Vec<u8> {
-    with_id(MARKED_NODES, id, &[])
-}
-
-pub(super) fn mark_name(parent: NodeId, name: &Name) -> Vec<u8> {
-    with_id(MARKED_NAMES, parent, name.as_bytes())
-}
-
-pub(super) fn marks_in(parent: NodeId) -> Vec<u8> {
-    with_id(MARKED_NAMES, parent, &[])
-}
-
-pub(super) fn server_ctime(id: NodeId) -> Vec<u8> {
-    with_id(SERVER_CTIMES, id, &[])
-}
-
-pub(super) fn excess_names(id: NodeId) -> Vec<u8> {
-    with_id(EXCESS_NAMES, id, &[])
 }
 
 /// Key of the stamp of a folder.
@@ -240,6 +193,11 @@ pub(super) fn stamp(folder: NodeId) -> Vec<u8> {
 /// earlier one.
 pub(super) fn author(at: Timestamp) -> Vec<u8> {
     [AUTHORS, &(!ordered(at)).to_be_bytes()].concat()
+}
+
+/// Returns the key after which that of the author of `at` comes.
+pub(super) fn before_author(at: Timestamp) -> Vec<u8> {
+    author(Timestamp(at.0.saturating_add(1)))
 }
 
 pub(super) fn links(file: NodeId) -> Vec<u8> {
@@ -275,13 +233,15 @@ pub(super) fn name_of(key: &[u8]) -> Result<Name> {
     Name::new(&key[9..]).map_err(|e| Error::corrupt("invalid name in a catalog key").with_source(e))
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+/// Encodes a value of the index.
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(RECORD_BYTES);
     bytes.push(FORMAT);
     postcard::to_extend(value, bytes).expect("plain records always encode")
 }
 
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+/// Decodes a value of the index.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     decode_first(bytes).map(|(value, _)| value)
 }
 

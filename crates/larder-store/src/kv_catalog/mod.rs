@@ -5,47 +5,47 @@
 //!
 //! See `docs/design/catalog.md`.
 
-mod adopt;
+mod authors;
 mod counts;
 mod depth;
 mod drafts;
 mod expect;
-mod file_removal;
 pub(crate) mod held;
 mod history;
 mod keys;
-mod link_counts;
 mod listing;
 mod locks;
-mod marks;
-mod mirrored;
+mod marking;
 mod ops;
 mod pages;
-mod queue;
+mod purge_list;
 mod quota;
-mod rewrite;
-mod root;
 mod stamps;
 mod times;
+mod transact;
 mod txn;
 mod versioned_records;
+
+pub use keys::{OUTBOX_PREFIX, decode, encode};
+pub use transact::{ApplyOps, Transactional};
+pub use txn::{Txn, TxnHooks};
 
 use crate::catalog::{
     Arrival, Author, Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Deleted, DirEntry,
     Durability, FormerName, KnownSize, Location, OPS_MAX, OldVersion, PAGE, PastChangeVisitor, RawRecord,
-    RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord,
+    RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord, paged,
 };
-use crate::kv::Kv;
+use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockTable;
 use counts::Totals;
-use history::PurgeList;
-use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp};
+use history::past;
+use larder_core::{Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp};
 use parking_lot::Mutex;
+use purge_list::PurgeBacklog;
 use quota::{DeletedFiles, Quota};
 use stamps::Stamps;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use txn::Txn;
 
 /// The most attempts of a read of two keys that a commit changes in between, such as a name and its node.
 const ATTEMPTS_MAX: usize = 100;
@@ -61,8 +61,7 @@ pub struct KvCatalog {
     totals: Mutex<Totals>,
     /// The number of commits with changes of nodes. Changes only while `totals` is locked.
     node_commits: AtomicU64,
-    /// Expired history that a purge has found and not deleted yet.
-    expired: Mutex<PurgeList>,
+    expired: PurgeBacklog,
     /// Locked after `totals`.
     deleted: Mutex<DeletedFiles>,
     /// Held while deleted files are counted, so that callers who need the same count share it. Locked before
@@ -72,9 +71,6 @@ pub struct KvCatalog {
     stamps: Mutex<Stamps>,
     /// Locked after `totals`.
     locks: LockTable,
-    /// No outbox entry has a number below this, now or later. Scans start here; otherwise they would pass
-    /// over every entry that was acknowledged since the last checkpoint.
-    first_queued: AtomicU64,
 }
 
 impl KvCatalog {
@@ -93,18 +89,45 @@ impl KvCatalog {
             next_id: AtomicU64::new(totals.next_id),
             totals: Mutex::new(totals),
             node_commits: AtomicU64::new(0),
-            expired: Mutex::default(),
+            expired: PurgeBacklog::default(),
             deleted: Mutex::default(),
             counting_deleted: Mutex::default(),
             stamps: Mutex::default(),
             locks: LockTable::default(),
-            first_queued: AtomicU64::new(0),
         };
         if fresh {
             catalog.make_root(at, owner)?;
         }
-        catalog.drop_drafts(at)?;
+        drafts::drop_drafts(&catalog, at)?;
         Ok(catalog)
+    }
+
+    /// Creates the root folder of a new catalog.
+    fn make_root(&self, at: Timestamp, owner: Owner) -> Result<()> {
+        let root = Node {
+            id: NodeId::ROOT,
+            kind: NodeKind::Folder,
+            mode: 0o755,
+            uid: owner.0,
+            gid: owner.1,
+            nlink: 2,
+            version: 1,
+            atime: at,
+            mtime: at,
+            ctime: at,
+            btime: at,
+            parent: NodeId::ROOT,
+            name: None,
+            draft: false,
+            content: NodeContent::None,
+        };
+        let mut totals = self.totals.lock();
+        totals.add(&root);
+        let edits = vec![
+            (keys::node(root.id), Some(keys::encode(&root))),
+            (keys::TOTALS.to_vec(), Some(totals.encode())),
+        ];
+        self.kv.apply(WriteBatch { edits, changes: Vec::new() }).map(drop)
     }
 
     /// Returns the index.
@@ -112,17 +135,44 @@ impl KvCatalog {
         &self.kv
     }
 
+    fn each(&self, prefix: &[u8], visit: impl FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<()> {
+        each(&*self.kv, prefix, visit)
+    }
+
+    fn commit_with(
+        &self,
+        commit: Commit,
+        hooks: Option<&dyn TxnHooks>,
+        apply: &mut ApplyOps<'_>,
+    ) -> Result<Committed> {
+        if commit.ops.len() > OPS_MAX {
+            return Err(Error::invalid(format!("commit has more than {OPS_MAX} operations")));
+        }
+        expect::check_form(&commit)?;
+        let durability = commit.durability;
+        let expired = self.expired.take(&*self.kv, &commit.ops, commit.at)?;
+        let (committed, position) = self.run_within_quota(commit, |commit, quota| {
+            self.run(Txn::new(&*self.kv, commit.at, &expired, hooks), commit, quota, apply)
+        })?;
+        self.expired.put_back(expired, committed.purged);
+        if durability == Durability::Power {
+            self.kv.wait_durable(position)?;
+        }
+        Ok(Committed { position, ..committed })
+    }
+
     /// Carries out a commit, and returns the position of its batch, too; `None` if deleted files have to be
     /// counted before the quota can be checked.
     fn run(
         &self,
+        mut txn: Txn<'_>,
         commit: Commit,
-        expired: &PurgeList,
         quota: Option<Quota>,
+        apply: &mut ApplyOps<'_>,
     ) -> Result<Option<(Committed, u64)>> {
         let mut totals = self.totals.lock();
         let mut deleted = self.deleted.lock();
-        let mut txn = Txn::new(&*self.kv, commit.at, *totals);
+        txn.totals = *totals;
         if let Some(op_id) = commit.op_id {
             let key = keys::operation(op_id);
             if txn.read(&key)?.is_some() {
@@ -130,16 +180,14 @@ impl KvCatalog {
             }
             txn.write(key, Some(keys::encode(&commit.at)));
         }
-        self.check_locks(&commit)?;
+        locks::check_locks(self, &commit)?;
         commit.expect.iter().try_for_each(|expect| expect::check(&mut txn, expect))?;
-        for op in commit.ops {
-            txn.apply_op(op, expired)?;
-        }
+        apply(&mut txn, commit.ops)?;
         let Some(deletions) = deleted.check(&txn, &totals, quota)? else { return Ok(None) };
-        let times = txn.set_accepted_times()?;
-        txn.note_author(times)?;
-        let locks = self.lock_changes(&mut txn)?;
-        let project = txn.project_of_feed(self.kv.project())?;
+        let times = times::set_accepted(&mut txn)?;
+        authors::note_author(&mut txn, times)?;
+        let locks = locks::lock_changes(self, &mut txn)?;
+        let project = versioned_records::project_of_feed(&txn, self.kv.project())?;
         txn.totals.next_id = self.next_id.load(Ordering::Relaxed);
         let (batch, next, committed) = txn.finish();
         if batch.edits.is_empty() {
@@ -153,7 +201,7 @@ impl KvCatalog {
         };
         *totals = next;
         self.node_commits.fetch_add(has_nodes.into(), Ordering::Release);
-        self.follow_locks(locks, &committed.changes);
+        locks::follow_locks(self, locks, &committed.changes);
         deleted.add(deletions);
         Ok(Some((committed, position)))
     }
@@ -204,7 +252,7 @@ impl Catalog for KvCatalog {
     }
 
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
-        self.entries_after(parent, after, limit)
+        listing::entries_after(self, parent, after, limit)
     }
 
     fn all_names(&self, after: Option<&Location>, limit: usize) -> Result<Vec<Location>> {
@@ -239,7 +287,7 @@ impl Catalog for KvCatalog {
     }
 
     fn stored(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
-        self.record_at(table, key)
+        versioned_records::record_at(&*self.kv, table, key)
     }
 
     fn stored_page(
@@ -248,7 +296,7 @@ impl Catalog for KvCatalog {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<Vec<(RecordCursor, VersionedRecord)>> {
-        self.scan_records(scan, after, limit)
+        versioned_records::scan_records(&*self.kv, scan, after, limit)
     }
 
     fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>> {
@@ -275,18 +323,7 @@ impl Catalog for KvCatalog {
     }
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
-        if commit.ops.len() > OPS_MAX {
-            return Err(Error::invalid(format!("commit has more than {OPS_MAX} operations")));
-        }
-        expect::check_form(&commit)?;
-        let durability = commit.durability;
-        let expired = self.expired(&commit.ops, commit.at)?;
-        let (committed, position) = self.run_within_quota(commit, &expired)?;
-        self.keep_expired(expired, committed.purged);
-        if durability == Durability::Power {
-            self.kv.wait_durable(position)?;
-        }
-        Ok(Committed { position, ..committed })
+        self.commit_with(commit, None, &mut |txn, ops| ops.into_iter().try_for_each(|op| txn.apply(op)))
     }
 
     fn versions_page(
@@ -301,11 +338,16 @@ impl Catalog for KvCatalog {
     }
 
     fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.deletions([keys::deleted_in(parent), keys::unlinked_in(parent)], after, limit)
+        past::deletions(&*self.kv, [keys::deleted_in(parent), keys::unlinked_in(parent)], after, limit)
     }
 
     fn deleted_as(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        self.deletions([keys::deleted_as(at.0, &at.1), keys::unlinked_as(at.0, &at.1)], after, limit)
+        past::deletions(
+            &*self.kv,
+            [keys::deleted_as(at.0, &at.1), keys::unlinked_as(at.0, &at.1)],
+            after,
+            limit,
+        )
     }
 
     fn all_deleted(&self, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
@@ -317,11 +359,11 @@ impl Catalog for KvCatalog {
     }
 
     fn next_lost_name(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<Name>> {
-        self.lost_name_after(folder, after)
+        past::lost_name_after(&*self.kv, folder, after)
     }
 
     fn each_past_change(&self, since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()> {
-        self.visit_past(since, visit)
+        past::visit_past(&*self.kv, since, visit)
     }
 
     fn moved_away(&self, at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>> {
@@ -337,7 +379,7 @@ impl Catalog for KvCatalog {
     }
 
     fn author_at(&self, time: Timestamp) -> Result<Author> {
-        self.author_of(time)
+        authors::author_of(&*self.kv, time)
     }
 
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
@@ -367,4 +409,20 @@ impl Catalog for KvCatalog {
     fn known_size(&self) -> Result<KnownSize> {
         Ok(self.size_so_far())
     }
+}
+
+/// Calls `visit` for every pair with `prefix` until it returns false.
+fn each(kv: &dyn Kv, prefix: &[u8], mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<()> {
+    for pair in paged(|last: Option<&KeyValue>| kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE)) {
+        let (key, value) = pair?;
+        if !visit(&key, &value)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns true on a device, whose catalog mirrors that of its server.
+fn is_mirror(kv: &dyn Kv) -> Result<bool> {
+    Ok(kv.get(&keys::mirror_cursor())?.is_some())
 }

@@ -1,10 +1,9 @@
-//! Applies the operations of a commit to names and nodes. Each operation begins in `apply_op`. Changes stay
-//! in the [`Txn`] until all operations have succeeded, so an error needs no clean-up.
+//! Applies the operations of a commit to names and nodes. Each operation begins in `apply`. Changes stay in
+//! the [`Txn`] until all operations have succeeded, so an error needs no clean-up.
 
-use super::expect;
-use super::history::PurgeList;
 use super::keys;
 use super::txn::Txn;
+use super::{expect, times, versioned_records};
 use crate::catalog::{
     Attrs, CatalogChange, Deleted, NewNode, OldVersion, Op, RECORD_MAX_BYTES, RawTable, Replace, Unlink,
     XATTR_MAX_BYTES, XATTR_NAME_MAX_BYTES, XattrMode,
@@ -18,7 +17,8 @@ use larder_core::{
 const LINK_MAX: u32 = 65_000;
 
 impl Txn<'_> {
-    pub(super) fn apply_op(&mut self, op: Op, expired: &PurgeList) -> Result<()> {
+    /// Applies an operation, as a commit does.
+    pub fn apply(&mut self, op: Op) -> Result<()> {
         if !matches!(op, Op::Create { .. } | Op::SetXattr { .. }) {
             self.depths.clear();
         }
@@ -47,40 +47,22 @@ impl Txn<'_> {
                 self.lock_ops.push(op);
                 Ok(())
             }
-            Op::Put(record) => self.put_record(*record),
-            Op::Remove { table, key } => self.remove_record(table, key),
+            Op::Put(record) => versioned_records::put_record(self, *record),
+            Op::Remove { table, key } => versioned_records::remove_record(self, table, key),
             Op::Undelete { node, to } => self.restore(node, to),
             Op::Revive { node, to } => self.revive(node, to),
-            Op::Adopt { node, is_new } => self.adopt(*node, is_new).map(drop),
-            Op::AdoptGone { node } => self.adopt_gone(node),
-            Op::AdoptName { parent, name, node } => self.adopt_name(parent, name, node.map(|node| *node)),
-            Op::SetTimes(times) => self.accept_times(times),
-            Op::By(author) => self.sign(*author),
+            Op::SetTimes(times) => times::accept(self, times),
+            Op::By(author) => {
+                self.author = Some(*author);
+                Ok(())
+            }
             Op::MarkDone(id) => self.mark_done(id),
-            Op::Local(op) => {
-                self.is_local = true;
-                let done = self.apply_local(*op);
-                self.is_local = false;
-                done
-            }
-            Op::RecordServerCtime { node, ctime } => self.record_server_ctime(node, ctime),
-            Op::MarkStale { node } => self.mark_stale(node),
-            Op::StartSession { run } => self.start_session(run),
-            Op::Sent { before, except } => self.note_sent(before, except),
-            Op::Acknowledge { numbers } => self.acknowledge(&numbers),
-            Op::RewriteEntry { number, steps, moved, redirected, merged } => {
-                // The steps first: folders may be merged into one that they create.
-                self.rewrite(number, steps)?;
-                merged.into_iter().try_for_each(|(from, to)| self.merge_queued(number, from, *to))?;
-                moved.map_or(Ok(()), |(node, from, to)| self.move_queued(number, node, from, to))?;
-                redirected.into_iter().try_for_each(|redirect| self.redirect_queued(number, redirect))
-            }
-            Op::Reconciled { doubt } => self.end_doubt(doubt),
-            Op::PurgeHistory { before, limit, .. } => self.purge(expired, before, limit),
+            Op::PurgeHistory { before, limit, .. } => self.purge(before, limit),
         }
     }
 
-    fn set_record(&mut self, table: RawTable, key: &[u8], value: Option<Vec<u8>>) -> Result<()> {
+    /// Sets a raw record; `None` removes it.
+    pub fn set_record(&mut self, table: RawTable, key: &[u8], value: Option<Vec<u8>>) -> Result<()> {
         if value.as_ref().is_some_and(|v| v.len() > RECORD_MAX_BYTES) || key.len() > 255 {
             return Err(Error::invalid("record is too large"));
         }
@@ -192,7 +174,9 @@ impl Txn<'_> {
             return self.save_changed(node);
         }
         if node.draft {
-            self.unmark_name(&(parent, name))?;
+            if let Some(hooks) = self.hooks {
+                hooks.draft_removed(self, &(parent, name))?;
+            }
             return self.forget(&node);
         }
         self.bury(parent, name, node, self.at)
@@ -208,7 +192,8 @@ impl Txn<'_> {
         self.save_changed(node)
     }
 
-    pub(super) fn rename(&mut self, from: Location, to: Location, replace: Replace) -> Result<()> {
+    /// Does the same as [`Op::Rename`], also into a folder below a deleted one.
+    pub fn rename(&mut self, from: Location, to: Location, replace: Replace) -> Result<()> {
         let is_moved = from.0 != to.0;
         self.folder(from.0)?;
         if is_moved {
@@ -300,7 +285,8 @@ impl Txn<'_> {
         Ok(())
     }
 
-    pub(super) fn set_content(
+    /// Does the same as [`Op::SetContent`], also for a deleted file.
+    pub fn set_content(
         &mut self,
         id: NodeId,
         head: Head,
@@ -324,18 +310,14 @@ impl Txn<'_> {
             node.draft = false;
             self.write(keys::draft(id), None);
             if let Some(name) = &node.name {
-                self.committed.changes.push(CatalogChange::Named {
-                    parent: node.parent,
-                    name: name.clone(),
-                    node: id,
-                });
+                self.report(CatalogChange::Named { parent: node.parent, name: name.clone(), node: id });
             }
         }
         self.totals.replace(Some(old), Some(&head));
         node.content = NodeContent::File(head);
         node.mtime = mtime;
         self.save_changed(node)?;
-        self.committed.changes.push(CatalogChange::Content(id));
+        self.report(CatalogChange::Content(id));
         Ok(())
     }
 
@@ -344,7 +326,7 @@ impl Txn<'_> {
         self.keep_btime(&node, attrs.btime);
         attrs.set_on(&mut node);
         self.save_changed(node)?;
-        self.committed.changes.push(CatalogChange::Attrs(id));
+        self.report(CatalogChange::Attrs(id));
         Ok(())
     }
 
@@ -373,7 +355,7 @@ impl Txn<'_> {
         }
         self.write(key, value);
         self.save_changed(node)?;
-        self.committed.changes.push(CatalogChange::Attrs(id));
+        self.report(CatalogChange::Attrs(id));
         Ok(())
     }
 }

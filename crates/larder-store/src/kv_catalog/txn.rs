@@ -3,12 +3,35 @@
 
 use super::counts::Totals;
 use super::keys;
+use super::purge_list::PurgeList;
 use crate::catalog::{Author, CatalogChange, Committed, NodeTimes, RawTable, paged};
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockOp;
-use larder_core::{Error, ErrorKind, Name, Node, NodeId, OpId, ProjectNumber, Result, Timestamp};
+use larder_core::{Error, ErrorKind, Location, Name, Node, NodeId, OpId, ProjectNumber, Result, Timestamp};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::{Bound, Range};
+
+/// What a mirror does in the middle of the catalog's operations, because it stores more about nodes than the
+/// catalog knows.
+pub trait TxnHooks {
+    /// Called before an operation of [`Txn::apply_local`] gives `node` a new version and ctime.
+    fn before_local_change(&self, txn: &mut Txn<'_>, node: &Node) -> Result<()>;
+
+    /// Called when a draft has lost its name.
+    fn draft_removed(&self, txn: &mut Txn<'_>, at: &Location) -> Result<()>;
+
+    /// Returns folders that a purge must keep, whatever [`TxnHooks::is_needed`] says.
+    fn needed_folders(&self, txn: &Txn<'_>) -> Result<HashSet<NodeId>>;
+
+    /// Returns true if a purge must keep a deleted node.
+    fn is_needed(&self, txn: &Txn<'_>, node: &Node) -> Result<bool>;
+
+    /// Returns a node with a link count that covers all its names, before a purge takes one of them.
+    fn with_all_names(&self, txn: &mut Txn<'_>, node: Node) -> Result<Node>;
+
+    /// Deletes what the mirror has stored about a node that is deleted for good.
+    fn forget(&self, txn: &mut Txn<'_>, node: &Node) -> Result<()>;
+}
 
 /// Times that a node gets if the commit changes it.
 pub(super) struct AcceptedTimes {
@@ -17,9 +40,14 @@ pub(super) struct AcceptedTimes {
     pub(super) version: Option<u64>,
 }
 
-/// A commit in progress.
-pub(super) struct Txn<'a> {
+/// A commit in progress. Its reads see its own writes. [`Transactional`](super::Transactional) lists what a
+/// mirror can do with it.
+pub struct Txn<'a> {
     kv: &'a dyn Kv,
+    /// The history that the commit purges.
+    pub(super) expired: &'a PurgeList,
+    /// Set for each commit of a mirror.
+    pub(super) hooks: Option<&'a dyn TxnHooks>,
     edits: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     pub(super) at: Timestamp,
     pub(super) totals: Totals,
@@ -47,12 +75,20 @@ pub(super) struct Txn<'a> {
 }
 
 impl<'a> Txn<'a> {
-    pub(super) fn new(kv: &'a dyn Kv, at: Timestamp, totals: Totals) -> Self {
+    /// Returns a commit without totals. It gets them when it has its turn.
+    pub(super) fn new(
+        kv: &'a dyn Kv,
+        at: Timestamp,
+        expired: &'a PurgeList,
+        hooks: Option<&'a dyn TxnHooks>,
+    ) -> Self {
         Self {
             kv,
+            expired,
+            hooks,
             edits: BTreeMap::new(),
             at,
-            totals,
+            totals: Totals::empty(),
             committed: Committed::default(),
             purged_links: false,
             is_local: false,
@@ -67,7 +103,8 @@ impl<'a> Txn<'a> {
         }
     }
 
-    pub(super) fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    /// Returns the value of a key.
+    pub fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         match self.edits.get(key) {
             Some(value) => Ok(value.clone()),
             None => self.kv.get(key),
@@ -89,13 +126,14 @@ impl<'a> Txn<'a> {
         self.kv.get(key)
     }
 
-    pub(super) fn write(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+    /// Sets the value of a key; `None` deletes it.
+    pub fn write(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.edits.insert(key, value);
     }
 
     /// Returns up to `limit` keys with `prefix`, in no particular order, including the changes of this
     /// commit.
-    pub(super) fn keys_below(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>> {
+    pub fn keys_below(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>> {
         let own = self.edits.range(prefix.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
         let mut found: Vec<_> =
             own.filter(|(_, v)| v.is_some()).map(|(k, _)| k.clone()).take(limit).collect();
@@ -112,7 +150,7 @@ impl<'a> Txn<'a> {
 
     /// Returns some pairs with `prefix` after the key `after`, in order, including the changes of this
     /// commit. Returns none only if there are no more.
-    pub(super) fn pairs_after(&self, prefix: &[u8], after: &[u8], limit: usize) -> Result<Vec<KeyValue>> {
+    pub fn pairs_after(&self, prefix: &[u8], after: &[u8], limit: usize) -> Result<Vec<KeyValue>> {
         let mut after = after.to_vec();
         loop {
             let page = self.kv.scan(prefix, Some(&after), limit)?;
@@ -134,16 +172,18 @@ impl<'a> Txn<'a> {
         }
     }
 
-    pub(super) fn node_if(&self, id: NodeId) -> Result<Option<Node>> {
+    /// Returns a node, if it exists.
+    pub fn node_if(&self, id: NodeId) -> Result<Option<Node>> {
         self.read(&keys::node(id))?.map(|bytes| keys::decode(&bytes)).transpose()
     }
 
     /// Returns a node as it was before this commit.
-    pub(super) fn node_before(&self, id: NodeId) -> Result<Option<Node>> {
+    pub fn node_before(&self, id: NodeId) -> Result<Option<Node>> {
         self.read_before(&keys::node(id))?.map(|bytes| keys::decode(&bytes)).transpose()
     }
 
-    pub(super) fn node(&self, id: NodeId) -> Result<Node> {
+    /// Returns a node; `NotFound` if there is none.
+    pub fn node(&self, id: NodeId) -> Result<Node> {
         self.node_if(id)?.ok_or_else(|| Error::not_found(format!("node {id} not found")))
     }
 
@@ -159,7 +199,8 @@ impl<'a> Txn<'a> {
         Ok(node)
     }
 
-    pub(super) fn entry(&self, parent: NodeId, name: &Name) -> Result<Option<NodeId>> {
+    /// Returns the id of the node that `name` in `parent` leads to.
+    pub fn entry(&self, parent: NodeId, name: &Name) -> Result<Option<NodeId>> {
         let key = keys::entry(parent, name);
         let id = if self.made.contains(&parent) || self.free_names.contains(&key) {
             self.edits.get(&key).cloned().flatten()
@@ -221,21 +262,22 @@ impl<'a> Txn<'a> {
     }
 
     /// Returns the node that `name` in `parent` leads to; `NotFound` if there is none.
-    pub(super) fn named(&self, parent: NodeId, name: &Name) -> Result<Node> {
+    pub fn named(&self, parent: NodeId, name: &Name) -> Result<Node> {
         match self.entry(parent, name)? {
             Some(id) => self.node(id),
             None => Err(Error::not_found(format!("{name} not found"))),
         }
     }
 
-    pub(super) fn save(&mut self, node: &Node) {
+    /// Stores a node as it is.
+    pub fn save(&mut self, node: &Node) {
         self.write(keys::node(node.id), Some(keys::encode(node)));
     }
 
     /// Saves a node whose attributes or content changed, with a new version and ctime.
     pub(super) fn save_changed(&mut self, mut node: Node) -> Result<()> {
-        if self.is_local {
-            self.keep_server_ctime(&node)?;
+        if let Some(hooks) = self.hooks.filter(|_| self.is_local) {
+            hooks.before_local_change(self, &node)?;
         }
         node.version += 1;
         node.ctime = self.at;
@@ -245,24 +287,37 @@ impl<'a> Txn<'a> {
 
     /// Adds `name` to `parent` and updates the folder.
     pub(super) fn name_node(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
-        self.write(keys::entry(parent, &name), Some(node.id.0.to_be_bytes().to_vec()));
         self.note_link(parent, &name, node, true);
-        self.touch_folder(parent, i64::from(node.is_folder()))?;
-        self.committed.changes.push(CatalogChange::Named { parent, name, node: node.id });
-        Ok(())
+        self.put_entry(parent, name, node.id);
+        self.touch_folder(parent, i64::from(node.is_folder()))
+    }
+
+    /// Lets `name` in `parent` lead to `node`, and reports that. Changes neither the node nor the folder.
+    pub fn put_entry(&mut self, parent: NodeId, name: Name, node: NodeId) {
+        self.write(keys::entry(parent, &name), Some(node.0.to_be_bytes().to_vec()));
+        self.report(CatalogChange::Named { parent, name, node });
+    }
+
+    /// Does the opposite of [`Txn::put_entry`].
+    pub fn remove_entry(&mut self, parent: NodeId, name: Name, node: NodeId) {
+        self.write(keys::entry(parent, &name), None);
+        self.report(CatalogChange::Unnamed { parent, name, node });
+    }
+
+    /// Adds a change to the feed.
+    pub fn report(&mut self, change: CatalogChange) {
+        self.committed.changes.push(change);
     }
 
     /// Removes `name` from `parent` and updates the folder.
     pub(super) fn unname_node(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
-        self.write(keys::entry(parent, &name), None);
         self.note_link(parent, &name, node, false);
-        self.touch_folder(parent, -i64::from(node.is_folder()))?;
-        self.committed.changes.push(CatalogChange::Unnamed { parent, name, node: node.id });
-        Ok(())
+        self.remove_entry(parent, name, node.id);
+        self.touch_folder(parent, -i64::from(node.is_folder()))
     }
 
     /// Records, below the file itself, that it got or lost one of several names.
-    pub(super) fn note_link(&mut self, parent: NodeId, name: &Name, file: &Node, is_there: bool) {
+    pub fn note_link(&mut self, parent: NodeId, name: &Name, file: &Node, is_there: bool) {
         if !file.is_folder() && file.nlink > 1 {
             self.write(keys::link(file.id, parent, name), is_there.then(Vec::new));
         }
@@ -290,17 +345,12 @@ impl<'a> Txn<'a> {
             }
         }
         if node.is_folder() {
-            // If the server sends the folder again, its contents count as unknown.
-            self.write(keys::known_names(id), None);
             self.write(keys::stamp(id), None);
             self.write(keys::record(RawTable::Restores, &id.0.to_be_bytes()), None);
         }
-        for key in [keys::removal(id), keys::excess_names(id)] {
-            if self.read(&key)?.is_some() {
-                self.write(key, None);
-            }
+        if let Some(hooks) = self.hooks {
+            hooks.forget(self, node)?;
         }
-        self.forget_server_ctime(id)?;
         self.write(keys::node(node.id), None);
         self.totals.remove(node);
         Ok(())

@@ -3,7 +3,6 @@
 mod borrowed;
 mod large;
 mod locks;
-mod mirrored;
 mod quota;
 mod records;
 mod stamps;

@@ -3,14 +3,14 @@
 //!
 //! - `resolve` replaces a refused entry, and `renamed` its renames; [`ConflictPolicy`] chooses between two
 //!   contents, and `records` keeps conflicts.
-//! - `place` finds a place for a node that cannot have its own, `copy_name` a name, and `same` its
+//! - `place` finds a place for a node that cannot have its own, `local` a name, and `same` its
 //!   counterpart at the server. `server_state` is the state that the server returned with the refusal.
 //! - `recover` puts nodes without a place into a recovery folder.
 //! - `settle` resolves a conflict of which both sides were kept, as the user decides.
 //!
 //! See `docs/design/sync.md`.
 
-mod copy_name;
+mod local;
 mod place;
 mod records;
 mod recover;
@@ -22,4 +22,4 @@ mod settle;
 
 pub use larder_policy::conflict::ConflictPolicy;
 pub use resolve::{ResolveOptions, RetryStage};
-pub use settle::{ConflictPaths, Keep};
+pub use settle::{ConflictPaths, Keep, conflicts_below, resolve_conflict};

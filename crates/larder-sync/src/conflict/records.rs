@@ -2,10 +2,11 @@
 //! also writes the record, and `settle` deletes it. Mounts write such records, too, so
 //! `larder_drive::conflict` has their format.
 
+use super::local;
 use crate::mirror::Mirror;
 use larder_core::{NodeId, Result};
 use larder_drive::conflict::Conflict;
-use larder_store::catalog::{Op, RawTable, records};
+use larder_store::catalog::{Catalog, Op, RawTable, records};
 use std::collections::HashSet;
 
 /// The most conflict records. Further conflicts show only in the names of the copies.
@@ -16,23 +17,12 @@ const CHECK_INTERVAL: usize = 1000;
 impl Mirror {
     /// Returns the recorded conflicts of which both sides still exist, in the order of the ids of `ours`.
     pub fn conflicts(&self) -> Result<Vec<Conflict>> {
-        let mut there = Vec::new();
-        for record in records(&*self.kept, RawTable::Conflicts) {
-            let conflict = Conflict::read(&record?.1)?;
-            if self.is_there(conflict.theirs)? && self.is_there(conflict.ours)? {
-                there.push(conflict);
-            }
-        }
-        Ok(there)
+        recorded(self.local())
     }
 
     /// Returns the keys of all conflict records.
     fn noted_keys(&self) -> Result<Vec<Vec<u8>>> {
-        records(&*self.kept, RawTable::Conflicts).map(|record| record.map(|(key, _)| key)).collect()
-    }
-
-    fn is_there(&self, id: NodeId) -> Result<bool> {
-        Ok(self.kept_node(id)?.is_some_and(|node| node.nlink > 0))
+        records(self.local(), RawTable::Conflicts).map(|record| record.map(|(key, _)| key)).collect()
     }
 
     /// Returns the operations that record `conflict`. If there are too many records, they also delete those
@@ -40,7 +30,7 @@ impl Mirror {
     pub(super) fn note(&self, conflict: &Conflict) -> Result<Vec<Op>> {
         // A conflict copy that gets yet another name keeps its record.
         let key = conflict.ours.0.to_be_bytes();
-        if self.kept.record(RawTable::Conflicts, &key)?.is_some() {
+        if self.local().record(RawTable::Conflicts, &key)?.is_some() {
             return Ok(Vec::new());
         }
         let mut noted = self.noted.lock();
@@ -64,4 +54,17 @@ impl Mirror {
         *noted = Some(count + 1);
         Ok(ops)
     }
+}
+
+/// Does the same as [`Mirror::conflicts`].
+pub(super) fn recorded(catalog: &dyn Catalog) -> Result<Vec<Conflict>> {
+    let is_there = |id| local::kept_node(catalog, id).map(|node| node.is_some_and(|node| node.nlink > 0));
+    let mut there = Vec::new();
+    for record in records(catalog, RawTable::Conflicts) {
+        let conflict = Conflict::read(&record?.1)?;
+        if is_there(conflict.theirs)? && is_there(conflict.ours)? {
+            there.push(conflict);
+        }
+    }
+    Ok(there)
 }

@@ -1,14 +1,18 @@
 //! Claimed → rewritten. The last resort for changes that the server does not accept in any other place: a
 //! recovery folder at the top, named after the device and the day, in which nodes keep their old paths.
 
-use super::resolve::{ResolveOptions, with_steps};
+use super::local;
+use super::resolve::ResolveOptions;
 use super::server_state::ServerState;
 use crate::mirror::Mirror;
-use larder_core::{Head, Name, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, Result, Timestamp, name};
+use crate::outbox::{Redirect, Rewrite};
+use larder_core::{
+    Head, Name, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, QueuedEntry, Result, Timestamp, name,
+};
 use larder_drive::acl::{self, Acl};
 use larder_drive::conflict::{Conflict, ConflictSubject};
-use larder_store::catalog::{Location, Op, OutboxStep, QueuedEntry, Redirect};
-use std::collections::{HashMap, HashSet};
+use larder_store::catalog::{Location, OutboxStep};
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 /// The most folders of an old path that are created again: those nearest to the recovered node.
@@ -34,7 +38,7 @@ impl Mirror {
         entry: &QueuedEntry,
         remote: &ServerState,
         how: &ResolveOptions<'_>,
-    ) -> Result<Option<Vec<Op>>> {
+    ) -> Result<Option<Rewrite>> {
         let mut recovered = Recovered::new(Name::new(how.recovered)?);
         // A new node whose id the server uses for another node gets a new id, regardless of its place.
         let is_id_taken = |node: &Node| remote.is_alive(node.id) && !remote.is_same(node);
@@ -58,11 +62,11 @@ impl Mirror {
                     if node.node.is_folder() && self.is_below(at, &recovered.top, &entry.steps)? =>
                 {
                     let id = self.renumber_folder(&node.node, at, how, &mut recovered)?;
-                    recovered.note(id, path(&self.old_names(at.0)?, &at.1), how);
+                    recovered.note(id, path(&local::old_names(self.local(), at.0)?, &at.1), how);
                 }
                 OutboxStep::Create { at, node } if node.node.is_folder() => {
                     let ours = self.recover_folder((**node).clone(), at, remote, &mut recovered)?;
-                    recovered.note(ours, path(&self.old_names(at.0)?, &at.1), how);
+                    recovered.note(ours, path(&local::old_names(self.local(), at.0)?, &at.1), how);
                 }
                 OutboxStep::Create { at, node } => {
                     let mut node = (**node).clone();
@@ -78,8 +82,13 @@ impl Mirror {
                     self.recover_file(original, &at, how, &mut recovered)?;
                 }
                 OutboxStep::Undelete { node, to } if !remote.is_alive(*node) => {
-                    if let Some(folder) = self.kept_node(*node)?.filter(Node::is_folder) {
-                        self.recover_folder(self.with_xattrs(folder)?, to, remote, &mut recovered)?;
+                    if let Some(folder) = local::kept_node(self.local(), *node)?.filter(Node::is_folder) {
+                        self.recover_folder(
+                            local::with_xattrs(self.local(), folder)?,
+                            to,
+                            remote,
+                            &mut recovered,
+                        )?;
                     }
                 }
                 // The other steps write no content.
@@ -88,22 +97,20 @@ impl Mirror {
         }
         let Recovered { steps, merged, redirected, noted, .. } = recovered;
         self.recovered.fetch_add(noted.len() as u64, Ordering::Relaxed);
-        let mut ops = vec![Op::RewriteEntry { number: entry.number, steps, moved: None, redirected, merged }];
+        let mut records = Vec::new();
         for conflict in &noted {
-            ops.extend(self.note(conflict)?);
+            records.extend(self.note(conflict)?);
         }
-        Ok(Some(ops))
+        Ok(Some(Rewrite { number: entry.number, steps, moved: None, redirected, merged, records }))
     }
 
-    /// Returns the operations for [`Mirror::rewrite`] that end an entry of which this device has lost
+    /// Returns the replacement for [`Mirror::rewrite`] that ends an entry of which this device has lost
     /// content. `entry` has the rest of the content, which goes into the recovery folder. The file itself
     /// gets the server's content.
-    pub fn recover_rest(&self, entry: &QueuedEntry, how: &ResolveOptions<'_>) -> Result<Vec<Op>> {
-        if let Some(ops) = self.recover(entry, &ServerState::default(), how)? {
-            return Ok(ops);
-        }
-        // The recovery folder has it already.
-        Ok(with_steps(entry, entry.steps.clone()))
+    pub fn recover_rest(&self, entry: &QueuedEntry, how: &ResolveOptions<'_>) -> Result<Rewrite> {
+        let recovered = self.recover(entry, &ServerState::default(), how)?;
+        // Otherwise the recovery folder has it already.
+        Ok(recovered.unwrap_or_else(|| Rewrite::new(entry, entry.steps.clone())))
     }
 
     /// Returns how many files and folders went into the recovery folder since the mirror was opened.
@@ -121,23 +128,25 @@ impl Mirror {
                 OutboxStep::Content { node, .. }
                 | OutboxStep::Attrs { node, .. }
                 | OutboxStep::Xattr { node, .. },
-            ) => self.kept_node(*node)?.map(|node| self.location_of(&node)).transpose()?,
+            ) => local::kept_node(self.local(), *node)?
+                .map(|node| local::location_of(self.local(), &node))
+                .transpose()?,
             Some(step) => step.touches().names.into_iter().next(),
             None => None,
         };
-        spot.map(|(folder, name)| Ok(path(&self.old_names(folder)?, &name))).transpose()
+        spot.map(|(folder, name)| Ok(path(&local::old_names(self.local(), folder)?, &name))).transpose()
     }
 
     /// Returns a file that was written here, and its present or last name.
     fn file_of(&self, id: NodeId) -> Result<(NodeWithXattrs, Location)> {
-        match self.kept_node(id)? {
+        match local::kept_node(self.local(), id)? {
             Some(node) => {
-                let at = self.location_of(&node)?;
-                Ok((self.with_xattrs(node)?, at))
+                let at = local::location_of(self.local(), &node)?;
+                Ok((local::with_xattrs(self.local(), node)?, at))
             }
             None => {
                 let node = placeholder(id);
-                let at = self.location_of(&node)?;
+                let at = local::location_of(self.local(), &node)?;
                 Ok((NodeWithXattrs::new(node, Vec::new()), at))
             }
         }
@@ -150,11 +159,11 @@ impl Mirror {
         how: &ResolveOptions<'_>,
         recovered: &mut Recovered,
     ) -> Result<()> {
-        let old = self.old_names(at.0)?;
+        let old = local::old_names(self.local(), at.0)?;
         let parent = self.folder_for(&old, recovered)?;
         let mut to = (parent, at.1.clone());
-        if recovered.named.contains_key(&to) || self.kept_entry(&to)?.is_some() {
-            to = self.beside(&to, how.label)?;
+        if recovered.named.contains_key(&to) || local::kept_entry(self.local(), &to)?.is_some() {
+            to = local::beside(self.local(), &to, how.label)?;
         }
         let was = original.node.id;
         let id = self.id_for_new()?;
@@ -176,13 +185,14 @@ impl Mirror {
         recovered: &mut Recovered,
     ) -> Result<NodeId> {
         let mut to = recovered.location_now(at);
-        if self.kept_entry(&to)?.is_some() {
-            to = self.beside(&to, how.label)?;
+        if local::kept_entry(self.local(), &to)?.is_some() {
+            to = local::beside(self.local(), &to, how.label)?;
         }
         let id = self.id_for_new()?;
         // Use its present attributes, because later changes of them refer to the old id and are dropped.
-        let node = self.kept_node(made.id)?.filter(Node::is_folder).unwrap_or_else(|| made.clone());
-        let node = recovered.create(self.with_xattrs(node)?, to, id);
+        let node =
+            local::kept_node(self.local(), made.id)?.filter(Node::is_folder).unwrap_or_else(|| made.clone());
+        let node = recovered.create(local::with_xattrs(self.local(), node)?, to, id);
         recovered.merged.push((made.id, node));
         recovered.named.insert(at.clone(), id);
         Ok(id)
@@ -200,7 +210,7 @@ impl Mirror {
         let was = original.node.id;
         // Do not empty a folder that the server has, unless that is another node with the same id.
         let is_gone = !remote.is_alive(was) || !remote.is_same(&original.node);
-        let mut names = self.old_names(at.0)?;
+        let mut names = local::old_names(self.local(), at.0)?;
         names.push(at.1.clone());
         let id = self.folder_for(&names, recovered)?;
         let made = recovered.steps.iter_mut().find_map(|step| match step {
@@ -213,7 +223,9 @@ impl Mirror {
                 made.node = Node { mode, uid, gid, mtime, ..made.node.clone() };
                 Some((**made).clone())
             }
-            None => self.kept_node(id)?.map(|node| self.with_xattrs(node)).transpose()?,
+            None => local::kept_node(self.local(), id)?
+                .map(|node| local::with_xattrs(self.local(), node))
+                .transpose()?,
         };
         if let Some(made) = made.filter(|_| is_gone && was != id) {
             recovered.merged.push((was, Box::new(made)));
@@ -233,12 +245,12 @@ impl Mirror {
                 at = *id;
                 continue;
             }
-            match self.kept_entry(&spot)? {
+            match local::kept_entry(self.local(), &spot)? {
                 Some(node) if node.is_folder() => {
                     at = node.id;
                     continue;
                 }
-                Some(_) => spot = self.beside(&spot, "folder")?,
+                Some(_) => spot = local::beside(self.local(), &spot, "folder")?,
                 None => {}
             }
             let id = self.id_for_new()?;
@@ -246,22 +258,6 @@ impl Mirror {
             at = id;
         }
         Ok(at)
-    }
-
-    /// Returns the names of a folder and of those above it, as far as they are known, or were known, here.
-    pub(super) fn old_names(&self, folder: NodeId) -> Result<Vec<Name>> {
-        let mut names = Vec::new();
-        let mut at = folder;
-        // Two devices may have moved two folders into each other.
-        let mut seen = HashSet::new();
-        while at != NodeId::ROOT && seen.insert(at) {
-            let Some(node) = self.kept_node(at)? else { break };
-            let Some(name) = node.name else { break };
-            names.push(name);
-            at = node.parent;
-        }
-        names.reverse();
-        Ok(names)
     }
 
     /// Returns true if a name lies below `top`, given the local tree and the nodes that `steps` create.
@@ -277,7 +273,7 @@ impl Mirror {
             if at.0 == NodeId::ROOT {
                 return Ok(at.1 == *top);
             }
-            at = match (made(at.0), self.kept_node(at.0)?) {
+            at = match (made(at.0), local::kept_node(self.local(), at.0)?) {
                 (Some(spot), _) => spot,
                 (None, Some(Node { parent, name: Some(name), .. })) => (parent, name),
                 _ => return Ok(false),

@@ -6,19 +6,14 @@
 //! files are recognised here, too.
 
 use super::resolve::Replacement;
+use super::same;
 use super::server_state::ServerState;
-use crate::mirror::Mirror;
 use larder_core::{Head, Node, NodeId, Result};
 use larder_store::catalog::{OutboxStep, Removal};
 
-impl Mirror {
+impl Replacement<'_> {
     /// Resolves an [`OutboxStep::Rename`]. Drops it if the server no longer has the node under its old name.
-    pub(super) fn resolve_rename(
-        &self,
-        step: &OutboxStep,
-        remote: &mut ServerState,
-        replacement: &mut Replacement<'_>,
-    ) -> Result<()> {
+    pub(super) fn resolve_rename(&mut self, step: &OutboxStep, remote: &mut ServerState) -> Result<()> {
         let OutboxStep::Rename { node, from, to, over } = step else { return Ok(()) };
         let node = *node;
         let there = remote.named(to);
@@ -35,16 +30,16 @@ impl Mirror {
                 // The name is free, so the move itself is impossible, such as that of a folder below itself.
             }
             Some(over) if is_expected(over) && remote.nodes.get(&over.0).is_some_and(is_file) => {}
-            Some(_) if there.is_none() && is_there => replacement.steps.push(renamed(to.clone())),
+            Some(_) if there.is_none() && is_there => self.steps.push(renamed(to.clone())),
             // The server's file stays, as it does if a new file of that name is refused.
-            _ if self.is_same_renamed(step, remote)? => {
+            _ if same::is_same_renamed(self.store, step, remote)? => {
                 let was = remote.nodes.get(&node).and_then(Option::as_ref).and_then(Node::head).cloned();
                 let at = from.clone();
-                replacement.steps.push(OutboxStep::Unlink { at, node, was, what: Removal::File });
+                self.steps.push(OutboxStep::Unlink { at, node, was, what: Removal::File });
             }
             _ => {
-                let to = self.place(node, to.clone(), remote, replacement)?;
-                replacement.steps.extend(to.map(renamed));
+                let to = self.place(node, to.clone(), remote)?;
+                self.steps.extend(to.map(renamed));
             }
         }
         Ok(())

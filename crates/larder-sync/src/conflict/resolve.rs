@@ -9,13 +9,17 @@
 //! entry is refused forever.
 
 use super::server_state::ServerState;
+use super::{local, same};
 use crate::mirror::Mirror;
-use larder_core::{Error, Head, Node, NodeContent, NodeId, NodeWithXattrs, Result, Timestamp};
+use crate::outbox::{MirrorStore, Redirect, Rewrite};
+use larder_core::{
+    Error, ErrorKind, Head, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result, Timestamp,
+};
 use larder_drive::conflict::{Conflict, ConflictSubject};
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::push::DeferredEntries;
 use larder_protocol::{PUSHED_MAX, RemoteChange};
-use larder_store::catalog::{CREATE_XATTRS_BYTES, Location, Op, OutboxStep, QueuedEntry, Redirect};
+use larder_store::catalog::{Location, OutboxStep};
 use std::collections::HashSet;
 
 /// Options for resolving a refused entry.
@@ -46,6 +50,7 @@ pub enum RetryStage {
 
 /// The replacement of a refused entry.
 pub(super) struct Replacement<'a> {
+    pub(super) store: &'a MirrorStore,
     /// The number of the entry.
     refused: u64,
     pub(super) how: &'a ResolveOptions<'a>,
@@ -74,15 +79,15 @@ impl From<Written> for OutboxStep {
 }
 
 impl Mirror {
-    /// Returns the operations for [`Mirror::rewrite`] that replace a refused entry; `None` if the unchanged
-    /// entry may succeed later.
+    /// Returns the replacement of a refused entry, for [`Mirror::rewrite`]; `None` if the unchanged entry
+    /// may succeed later.
     pub fn resolve(
         &self,
         entry: &QueuedEntry,
         why: &Error,
         news: &[RemoteChange],
         how: &ResolveOptions<'_>,
-    ) -> Result<Option<Vec<Op>>> {
+    ) -> Result<Option<Rewrite>> {
         if self.is_blocked(entry)? {
             return Ok(None);
         }
@@ -113,16 +118,18 @@ impl Mirror {
         }
         let redirected = redirected.into_iter().collect();
         let merged = merged.into_iter().collect();
-        let mut ops = vec![Op::RewriteEntry { number: entry.number, steps, moved, redirected, merged }];
-        if let Some((theirs, ours, over)) = conflict {
-            ops.extend(self.note(&Conflict { theirs, ours, over, at: how.at, old: None })?);
-        }
-        Ok(Some(ops))
+        let records = match conflict {
+            Some((theirs, ours, over)) => {
+                self.note(&Conflict { theirs, ours, over, at: how.at, old: None })?
+            }
+            None => Vec::new(),
+        };
+        Ok(Some(Rewrite { number: entry.number, steps, moved, redirected, merged, records }))
     }
 
     /// Returns the replacement of an entry if neither side has one of its chunks: it no longer restores the
     /// server's content that was to win over the local one. Returns `None` if the entry does not restore any.
-    pub fn without_server_content(&self, entry: &QueuedEntry) -> Option<Vec<Op>> {
+    pub fn without_server_content(&self, entry: &QueuedEntry) -> Option<Rewrite> {
         let was_there = |id: NodeId, content: &Head| {
             entry.steps.iter().any(|step| match step {
                 OutboxStep::Content { node, was: Some(was), .. } => *node == id && was == content,
@@ -135,7 +142,7 @@ impl Mirror {
         };
         let steps: Vec<OutboxStep> = entry.steps.iter().filter(|step| !is_theirs(step)).cloned().collect();
         let is_less = steps.len() < entry.steps.len();
-        is_less.then(|| with_steps(entry, steps))
+        is_less.then(|| Rewrite::new(entry, steps))
     }
 
     /// Returns true if the entry depends on an earlier change of this device that the server has not
@@ -146,7 +153,7 @@ impl Mirror {
         let mut number = 0;
         let mut limit = 1;
         loop {
-            let page = self.kept.queued(number, limit)?;
+            let page = self.store.queued(number, limit)?;
             limit = (2 * limit).min(PUSHED_MAX);
             page.iter()
                 .filter(|earlier| earlier.number < entry.number)
@@ -158,14 +165,51 @@ impl Mirror {
         }
     }
 
-    fn resolve_steps<'a>(
+    /// Rewrites the step that failed because the server has purged the node that it restores: it now creates
+    /// the node. This handles one node at a time, the deepest first, because that is purged first.
+    /// Conversely, a step that failed because it creates a node that the server still has now restores it.
+    fn create_or_undelete(
         &self,
+        steps: &mut Vec<OutboxStep>,
+        why: ErrorKind,
+        remote: &ServerState,
+    ) -> Result<()> {
+        let is_gone = |step: &OutboxStep| match step {
+            OutboxStep::Undelete { node, .. } => why == ErrorKind::NotFound && !remote.is_alive(*node),
+            OutboxStep::Create { node, .. } => {
+                let id = node.node.id;
+                let came_back = node.node.is_folder()
+                    || steps.iter().any(|s| matches!(s, OutboxStep::Content { node, .. } if *node == id));
+                why == ErrorKind::Invalid && came_back && !remote.is_alive(id)
+            }
+            _ => false,
+        };
+        let Some(place) = steps.iter().rposition(is_gone) else { return Ok(()) };
+        match steps[place].clone() {
+            OutboxStep::Undelete { node, to } => match local::kept_node(self.local(), node)? {
+                Some(node) => {
+                    let node = Box::new(local::with_xattrs(self.local(), node.created_again())?);
+                    steps[place] = OutboxStep::Create { at: to, node };
+                }
+                None => drop(steps.remove(place)),
+            },
+            OutboxStep::Create { at, node } => {
+                steps[place] = OutboxStep::Undelete { node: node.node.id, to: at }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn resolve_steps<'a>(
+        &'a self,
         refused: u64,
         steps: Vec<OutboxStep>,
         mut remote: ServerState,
         how: &'a ResolveOptions<'a>,
     ) -> Result<Replacement<'a>> {
         let mut replacement = Replacement {
+            store: &self.store,
             refused,
             how,
             steps: Vec::new(),
@@ -198,7 +242,9 @@ impl Mirror {
                 }
                 Some(OutboxStep::Undelete { node, to }) => {
                     remote.names.insert(to.clone(), Some(*node));
-                    remote.nodes.extend(self.kept_node(*node)?.map(|kept| (*node, Some(kept))));
+                    remote
+                        .nodes
+                        .extend(local::kept_node(self.local(), *node)?.map(|kept| (*node, Some(kept))));
                 }
                 _ => {}
             }
@@ -214,14 +260,14 @@ impl Mirror {
     ) -> Result<()> {
         match step {
             OutboxStep::Create { at, node } if !remote.is_alive(node.node.id) => {
-                if let Some(folder) = self.same_folder(&at, &node, remote)? {
+                if let Some(folder) = same::same_folder(&self.store, &at, &node, remote)? {
                     replacement.merged = Some((node.node.id, Box::new(folder)));
                     return Ok(());
                 }
-                if self.is_same_file(&at, &node, remote)? {
+                if same::is_same_file(&self.store, &at, &node, remote)? {
                     return Ok(());
                 }
-                match self.place(node.node.id, at, remote, replacement)? {
+                match replacement.place(node.node.id, at, remote)? {
                     Some(at) => replacement.steps.push(OutboxStep::Create { at, node }),
                     None => replacement.is_lost = true,
                 }
@@ -235,19 +281,21 @@ impl Mirror {
                 replacement.steps.push(step);
             }
             OutboxStep::Link { node, at } if remote.is_alive(node) && remote.named(&at) != Some(node) => {
-                let at = self.place(node, at, remote, replacement)?;
+                let at = replacement.place(node, at, remote)?;
                 replacement.steps.extend(at.map(|at| OutboxStep::Link { node, at }));
             }
             // Another client removed the file without knowing this name, so the file stays under it.
             OutboxStep::Link { node, at } if !remote.is_alive(node) => {
                 self.resolve_step(OutboxStep::Undelete { node, to: at }, remote, replacement)?;
             }
-            OutboxStep::Rename { .. } => self.resolve_rename(&step, remote, replacement)?,
+            OutboxStep::Rename { .. } => replacement.resolve_rename(&step, remote)?,
             OutboxStep::Undelete { node, to } if !remote.is_alive(node) => {
-                let to = self.place(node, to, remote, replacement)?;
+                let to = replacement.place(node, to, remote)?;
                 match to {
-                    Some(at) if self.is_created_later(node, replacement.refused)? => {
-                        let made = self.kept_node(node)?.map(|kept| self.with_xattrs(kept)).transpose()?;
+                    Some(at) if same::is_created_later(&self.store, node, replacement.refused)? => {
+                        let made = local::kept_node(self.local(), node)?
+                            .map(|kept| local::with_xattrs(self.local(), kept))
+                            .transpose()?;
                         replacement
                             .steps
                             .extend(made.map(|made| OutboxStep::Create { at, node: Box::new(made) }));
@@ -272,11 +320,11 @@ impl Mirror {
     ) -> Result<()> {
         let node = written.node;
         let Some(there) = remote.nodes.get(&node).and_then(Option::as_ref) else {
-            let Some(kept) = self.kept_node(node)? else {
+            let Some(kept) = local::kept_node(self.local(), node)? else {
                 replacement.is_lost = true;
                 return Ok(());
             };
-            let to = self.location_of(&kept)?;
+            let to = local::location_of(self.local(), &kept)?;
             if !replacement.steps.contains(&OutboxStep::Undelete { node, to: to.clone() }) {
                 replacement.steps.push(OutboxStep::Undelete { node, to });
             }
@@ -309,9 +357,10 @@ impl Mirror {
     fn keep_beside(&self, written: Written, there: &Node, replacement: &mut Replacement<'_>) -> Result<()> {
         let Written { node, head, mtime, .. } = written;
         let id = self.id_for_new()?;
-        let at = self.beside(&self.location_of(there)?, replacement.how.label)?;
-        let kept = self.kept_node(node)?.unwrap_or_else(|| there.clone());
-        let mut copy = self.with_xattrs(kept)?;
+        let at =
+            local::beside(self.local(), &local::location_of(self.local(), there)?, replacement.how.label)?;
+        let kept = local::kept_node(self.local(), node)?.unwrap_or_else(|| there.clone());
+        let mut copy = local::with_xattrs(self.local(), kept)?;
         copy.node = Node {
             id,
             nlink: 1,
@@ -327,31 +376,4 @@ impl Mirror {
         replacement.steps.push(OutboxStep::Create { at, node: Box::new(copy) });
         Ok(())
     }
-
-    /// Returns a node with as many of its extended attributes as one step carries; [`Op::RewriteEntry`] sends
-    /// the others.
-    pub(super) fn with_xattrs(&self, node: Node) -> Result<NodeWithXattrs> {
-        let mut xattrs = Vec::new();
-        let mut bytes = 0;
-        for name in self.kept.xattrs(node.id)? {
-            let value = self.kept.xattr(node.id, &name)?;
-            bytes += name.len() + value.len();
-            if bytes > CREATE_XATTRS_BYTES {
-                break;
-            }
-            xattrs.push((name, value));
-        }
-        Ok(NodeWithXattrs::new(node, xattrs))
-    }
-}
-
-/// Returns the operations that replace the steps of an entry, and nothing else.
-pub(super) fn with_steps(entry: &QueuedEntry, steps: Vec<OutboxStep>) -> Vec<Op> {
-    vec![Op::RewriteEntry {
-        number: entry.number,
-        steps,
-        moved: None,
-        redirected: Vec::new(),
-        merged: Vec::new(),
-    }]
 }

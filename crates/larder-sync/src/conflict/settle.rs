@@ -1,7 +1,7 @@
 //! Start → open, after a conflict: resolves a conflict as the user decides. `larder conflicts` calls this.
 //! The result is an ordinary local change, which the outbox sends to the server.
 
-use crate::mirror::Mirror;
+use super::records::recorded;
 use larder_core::{DrivePath, Error, ErrorKind, NodeContent, NodeId, Result};
 use larder_drive::conflict::Conflict;
 use larder_drive::{Actor, Drive};
@@ -42,42 +42,34 @@ impl ConflictPaths {
     }
 }
 
-impl Mirror {
-    /// Returns the conflicts of which a side is at or below `path`. `drive` is the drive of this mirror.
-    pub fn conflicts_below(&self, drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPaths>> {
-        let is_below = |inner: &DrivePath| inner.names().starts_with(path.names());
-        let all = self.conflicts()?.into_iter().filter_map(|conflict| ConflictPaths::find(drive, conflict));
-        Ok(all.filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours)).collect())
-    }
+/// Returns the conflicts of which a side is at or below `path`.
+pub fn conflicts_below(drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPaths>> {
+    let is_below = |inner: &DrivePath| inner.names().starts_with(path.names());
+    let all =
+        recorded(drive.catalog())?.into_iter().filter_map(|conflict| ConflictPaths::find(drive, conflict));
+    Ok(all.filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours)).collect())
+}
 
-    /// Resolves the conflict that has `path` as one of its sides, on behalf of `actor`. `drive` is the drive
-    /// of this mirror.
-    ///
-    /// # Errors
-    /// `NotFound` if there is none; `Unsupported` if a side is not a file, unless both are kept; errors of
-    /// the commit.
-    pub fn resolve_conflict(
-        &self,
-        drive: &Drive,
-        actor: &Actor,
-        path: &DrivePath,
-        keep: Keep,
-    ) -> Result<ConflictPaths> {
-        let node = drive.resolve(path)?.id;
-        let mut all = self.conflicts()?.into_iter();
-        let is_theirs = |conflict: &Conflict| conflict.old.is_none() && conflict.theirs == node;
-        let mut own = all.by_ref().filter(|conflict| conflict.ours == node || is_theirs(conflict));
-        let conflict =
-            own.next().ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))?;
-        if own.next().is_some() {
-            return Err(Error::invalid(format!("{path} has several conflict copies: name one of them")));
-        }
-        let gone = || Error::not_found(format!("the other file in the conflict of {path} no longer exists"));
-        let paths = ConflictPaths::find(drive, conflict).ok_or_else(gone)?;
-        let (expect, ops) = settled(drive, &paths, keep)?;
-        drive.commit(actor, expect, ops, Durability::Power)?;
-        Ok(paths)
+/// Resolves the conflict that has `path` as one of its sides, on behalf of `actor`.
+///
+/// # Errors
+/// `NotFound` if there is none; `Unsupported` if a side is not a file, unless both are kept; errors of
+/// the commit.
+pub fn resolve_conflict(drive: &Drive, actor: &Actor, path: &DrivePath, keep: Keep) -> Result<ConflictPaths> {
+    let node = drive.resolve(path)?.id;
+    let mut all = recorded(drive.catalog())?.into_iter();
+    let is_theirs = |conflict: &Conflict| conflict.old.is_none() && conflict.theirs == node;
+    let mut own = all.by_ref().filter(|conflict| conflict.ours == node || is_theirs(conflict));
+    let conflict =
+        own.next().ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))?;
+    if own.next().is_some() {
+        return Err(Error::invalid(format!("{path} has several conflict copies: name one of them")));
     }
+    let gone = || Error::not_found(format!("the other file in the conflict of {path} no longer exists"));
+    let paths = ConflictPaths::find(drive, conflict).ok_or_else(gone)?;
+    let (expect, ops) = settled(drive, &paths, keep)?;
+    drive.commit(actor, expect, ops, Durability::Power)?;
+    Ok(paths)
 }
 
 /// Returns the commit that resolves a conflict. The side that is dropped stays in the history, as a version

@@ -7,10 +7,10 @@
 //! See `docs/decisions/0403-a-device-remembers-what-was-acknowledged.md`.
 
 use super::catalog::Mirror;
+use crate::outbox::keys;
 use larder_core::{Cursor, ErrorKind, Result};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
-use larder_store::catalog::record_keys::pushing;
 
 /// The length of the part of a cursor that identifies the start of the server, in bytes. Source:
 /// crates/larder-protocol/PROTOCOL.md § Conventions.
@@ -20,13 +20,13 @@ const START_BYTES: usize = 8;
 /// feed was read up to there.
 pub(super) fn acknowledged_record(cursor: Option<&Cursor>) -> Op {
     let value = cursor.map(|cursor| cursor.0.clone());
-    Op::SetRecord { table: RawTable::Pushing, key: pushing::ACKNOWLEDGED.to_vec(), value }
+    Op::SetRecord { table: RawTable::Pushing, key: keys::ACKNOWLEDGED.to_vec(), value }
 }
 
 impl Mirror {
     /// Returns the position behind the newest acknowledged changes, unless the feed was read up to there.
     pub(super) fn acknowledged(&self) -> Result<Option<Cursor>> {
-        Ok(self.kept.record(RawTable::Pushing, pushing::ACKNOWLEDGED)?.map(Cursor))
+        Ok(self.local().record(RawTable::Pushing, keys::ACKNOWLEDGED)?.map(Cursor))
     }
 
     /// Checks that the server still has the changes before `last`. `now` is a cursor that it has just issued:
@@ -39,17 +39,6 @@ impl Mirror {
             self.origin.changes(last, 1)?;
         }
         Ok(())
-    }
-
-    /// Checks that the server still accepts the positions known here: in its feed, and behind the newest
-    /// acknowledged changes.
-    ///
-    /// # Errors
-    /// `Conflict` if it has lost changes, or this device has yet to compare everything; errors from the
-    /// server and from the index.
-    pub(super) fn verify_positions(&self) -> Result<()> {
-        let now = self.origin.changes(&self.cursor()?, 1)?.cursor;
-        self.acknowledged()?.map_or(Ok(()), |last| self.check_acknowledged(&last, &now))
     }
 
     /// Returns the operation that records `cursor`, the position behind changes that the server has just
@@ -86,7 +75,9 @@ mod tests {
         let kept = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
         let mirror = Mirror::open(Arc::new(kept), Server::new(), || Timestamp(1), 1);
         let mirror = mirror.expect("the server responds");
-        let recorded = mirror.commit_here(vec![acknowledged_record(Some(&last))], Durability::Process);
+        let recorded = mirror
+            .store
+            .edit(Timestamp(1), Durability::Process, |txn| txn.apply(acknowledged_record(Some(&last))));
         recorded.expect("the position is recorded");
         mirror
     }

@@ -3,37 +3,37 @@
 //! Folders are loaded page by page when they are first listed; from then on the change feed keeps them
 //! current. Known names and nodes are served without the network.
 
-use super::adoption::{adopt, cursor_record, is_own, record};
+use super::adoption::{Update, cursor_record};
 use super::ids::Ids;
-use super::known_entries::KnownEntries;
 use super::round::PendingFolders;
-use super::single_flight::SingleFlight;
+use super::single_flight::{SingleFlight, Turn};
+use crate::outbox::{self, KnownEntries, MirrorStore};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, existing};
-use larder_protocol::{Origin, QuotaSpace};
+use larder_drive::Drive;
+use larder_protocol::{Origin, QuotaSpace, RemoteChange};
 use larder_store::catalog::record_keys::mirror::CURSOR;
 use larder_store::catalog::{
     Arrival, Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName,
     Location, OldVersion, Outbox, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable,
     VersionedRecord,
 };
+use larder_store::kv_catalog::{Transactional, Txn};
 use larder_store::locks::LockTable;
 use larder_store::{Durability, Op};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Entries per request.
 const PAGE: usize = 1024;
 
-/// A callback for changes that are stored outside of [`Mirror::follow`] and may invalidate the caches of
-/// readers.
-pub type ChangeListener = Box<dyn Fn(&[CatalogChange]) + Send + Sync>;
-
 /// A catalog that combines a local catalog with the server that it mirrors.
 pub struct Mirror {
-    /// The local catalog, which never asks the server.
-    pub(crate) kept: Arc<dyn Outbox>,
+    /// The local catalog and the outbox.
+    pub store: MirrorStore,
+    /// The drive whose catalog this is, once [`crate::SyncParts`] has joined them.
+    pub(crate) drive: OnceLock<Weak<Drive>>,
     pub(super) origin: Arc<dyn Origin>,
     pub(super) now: fn() -> Timestamp,
     pub(super) single_flight: SingleFlight,
@@ -49,7 +49,6 @@ pub struct Mirror {
     pub(crate) recovered: AtomicU64,
     /// Serialises storing the server's state.
     pub(super) keeping: Mutex<()>,
-    listener: OnceLock<ChangeListener>,
     ids: Option<Ids>,
     /// A random number that identifies this opening.
     pub(super) run: u64,
@@ -64,13 +63,14 @@ impl Mirror {
     /// # Errors
     /// Errors from the index. The first opening also asks the server for the top folder, and may fail.
     pub fn open(
-        kept: Arc<dyn Outbox>,
+        kept: Arc<dyn Transactional>,
         origin: Arc<dyn Origin>,
         now: fn() -> Timestamp,
         run: u64,
     ) -> Result<Self> {
         let mut mirror = Self {
-            kept,
+            store: MirrorStore::new(kept),
+            drive: OnceLock::new(),
             origin,
             now,
             single_flight: SingleFlight::default(),
@@ -80,28 +80,29 @@ impl Mirror {
             noted: Mutex::default(),
             recovered: AtomicU64::new(0),
             keeping: Mutex::new(()),
-            listener: OnceLock::new(),
             ids: None,
             run,
             on_queued: OnceLock::new(),
             space: Mutex::default(),
         };
-        if mirror.kept.record(RawTable::Mirror, CURSOR)?.is_none() {
+        if mirror.local().record(RawTable::Mirror, CURSOR)?.is_none() {
             let project = mirror.origin.project()?;
             if project.root.node.id != NodeId::ROOT {
                 return Err(Error::corrupt("the root folder of the server's project has a wrong id"));
             }
-            mirror.store_server_state(vec![adopt(project.root), cursor_record(&project.cursor)])?;
+            let news = vec![RemoteChange::Node(Box::new(project.root))];
+            let records = vec![cursor_record(project.cursor)];
+            mirror.store_server_state(Update { news, records }, None, |_| Ok(()))?;
         }
         // From now on, the present entries can be sent without another claim.
-        mirror.commit_here(vec![Op::StartSession { run }], Durability::Power)?;
+        mirror.store.edit(now(), Durability::Power, |txn| outbox::start_session(txn, run))?;
         mirror.ids = mirror.take_ids()?;
         Ok(mirror)
     }
 
     /// Returns the local catalog, which never asks the server.
     pub fn local(&self) -> &dyn Catalog {
-        &*self.kept
+        self.store.catalog()
     }
 
     pub(super) fn ids(&self) -> Option<&Ids> {
@@ -110,34 +111,46 @@ impl Mirror {
 
     /// Loads the first entries of a folder if they are unknown.
     pub(super) fn load_folder(&self, parent: NodeId, name: &Name) -> Result<()> {
-        match self.kept.lookup(parent, name) {
+        match self.local().lookup(parent, name) {
             Ok(node) if node.is_folder() => self.list(node.id, None, 1).map(drop),
             _ => Ok(()),
         }
     }
 
-    /// Registers `listener`, which is called on the thread of a request and must not wait for that request.
-    pub fn set_listener(&self, listener: ChangeListener) {
-        self.listener.get_or_init(|| listener);
-    }
-
     /// Returns the position up to which the change feed was applied.
     pub fn cursor(&self) -> Result<Cursor> {
-        Ok(Cursor(self.kept.record(RawTable::Mirror, CURSOR)?.unwrap_or_default()))
+        Ok(Cursor(self.local().record(RawTable::Mirror, CURSOR)?.unwrap_or_default()))
     }
 
-    /// Stores the server's state, and reports the changes that readers may notice.
-    fn store_server_state(&self, ops: Vec<Op>) -> Result<()> {
-        let committed = self.commit_here(ops, Durability::Process)?;
-        let changes = self.single_flight.visible_before(committed.changes);
-        if let Some(listener) = self.listener.get().filter(|_| !changes.is_empty()) {
-            listener(&changes);
+    /// Stores the server's state, after `first` in the same commit. This is the only way in which it gets
+    /// into the mirror. Callers hold `keeping`. Returns the changes that readers may notice.
+    ///
+    /// `request` is the lookup or listing that has asked. Without one, this returns when all mounts show the
+    /// changes. A mount may be waiting for a request, so that must not wait for the mount.
+    pub(super) fn store_server_state(
+        &self,
+        update: Update,
+        request: Option<&Turn<'_>>,
+        first: impl FnOnce(&mut Txn<'_>) -> Result<()>,
+    ) -> Result<Vec<CatalogChange>> {
+        let Update { mut news, records } = update;
+        match request {
+            Some(turn) => turn.drop_overtaken(&mut news),
+            None => self.single_flight.note_news(&news),
         }
-        Ok(())
-    }
-
-    pub(super) fn known(&self, folder: NodeId) -> Result<KnownEntries> {
-        KnownEntries::decode(self.kept.record(RawTable::Mirror, &folder.0.to_be_bytes())?.as_deref())
+        let commit = |at| {
+            let Committed { changes, .. } = self.store.edit(at, Durability::Process, |txn| {
+                first(txn)?;
+                news.into_iter().try_for_each(|change| outbox::adopt(txn, change))?;
+                records.into_iter().try_for_each(|record| txn.apply(record))
+            })?;
+            Ok(if request.is_some() { self.single_flight.visible_before(changes) } else { changes })
+        };
+        match self.drive.get().and_then(Weak::upgrade) {
+            Some(drive) if request.is_some() => drive.commits().store_server_state(commit),
+            Some(drive) => drive.commits().store_and_show_server_state(commit),
+            None => commit((self.now)()),
+        }
     }
 
     /// Lets one caller at a time ask the server about `folder` (single-flight). The others wait and then find
@@ -148,45 +161,52 @@ impl Mirror {
     fn ask<R>(
         &self,
         folder: NodeId,
-        is_known: impl Fn(&Self) -> Result<Option<R>>,
-        ask: impl Fn(&Self) -> Result<Vec<Op>>,
+        is_known: impl Fn() -> Result<Option<R>>,
+        ask: impl Fn() -> Result<(Vec<RemoteChange>, KnownEntries)>,
     ) -> Result<Option<R>> {
         let turn = self.single_flight.turn(folder)?;
-        if let Some(known) = is_known(self)? {
+        if let Some(known) = is_known()? {
             return Ok(Some(known));
         }
-        let ops = ask(self)?;
-        let keeping = self.keeping.lock();
-        if !turn.is_overtaken(&ops) {
-            self.store_server_state(turn.without_overtaken(ops))?;
-            return is_known(self);
+        let (mut news, mut known) = ask()?;
+        let _exchange;
+        let mut keeping = self.keeping.lock();
+        if turn.is_overtaken(&news) {
+            drop(keeping);
+            _exchange = self.exchange.lock();
+            (news, known) = ask()?;
+            keeping = self.keeping.lock();
         }
+        let records = vec![known.record(folder)];
+        self.store_server_state(Update { news, records }, Some(&turn), |_| Ok(()))?;
+        let found = is_known();
         drop(keeping);
-        let _exchange = self.exchange.lock();
-        let ops = ask(self)?;
-        let _keeping = self.keeping.lock();
-        self.store_server_state(turn.without_overtaken(ops))?;
-        is_known(self)
+        found
     }
 
     /// Returns true if `error` says that the server does not respond, and all names of the folder were known
     /// when it last did.
     fn is_known_offline(&self, folder: NodeId, error: &Error) -> Result<bool> {
-        Ok(error.kind() == ErrorKind::Unavailable && self.known(folder)? == KnownEntries::Outdated)
+        Ok(error.kind() == ErrorKind::Unavailable
+            && self.store.known_entries(folder)? == KnownEntries::Outdated)
     }
 
     /// Returns the known state of a name: a node, `Some(None)` if the name is free, or `None` if it is
     /// unknown.
     fn kept_name(&self, parent: NodeId, name: &Name) -> Result<Option<Option<Node>>> {
         // Read the mark first: writers that change both never change the name after the mark.
-        let is_covered = self.known(parent)?.covers(name);
-        let found = existing(self.kept.lookup(parent, name))?;
+        let is_covered = self.store.known_entries(parent)?.covers(name);
+        let found = existing(self.local().lookup(parent, name))?;
         Ok((found.is_some() || is_covered).then_some(found))
     }
 
-    /// Asks the server for the names after those known, and returns the operations that store them. Stored
-    /// names that the server does not have are removed.
-    pub(super) fn more_entries(&self, folder: NodeId, known: &KnownEntries) -> Result<Vec<Op>> {
+    /// Asks the server for the names after those known. Returns them, with the stored names that the server
+    /// does not have, and what is known after them.
+    pub(super) fn more_entries(
+        &self,
+        folder: NodeId,
+        known: &KnownEntries,
+    ) -> Result<(Vec<RemoteChange>, KnownEntries)> {
         let after = match known {
             KnownEntries::UpTo(last) => Some(last),
             KnownEntries::Nothing | KnownEntries::All | KnownEntries::Outdated => None,
@@ -196,21 +216,20 @@ impl Mirror {
         let mut gone: BTreeSet<Name> = BTreeSet::new();
         let mut at = after.cloned();
         loop {
-            let kept = self.kept.list(folder, at.as_ref(), PAGE)?;
+            let kept = self.local().list(folder, at.as_ref(), PAGE)?;
             at = kept.last().map(|entry| entry.name.clone());
             gone.extend(kept.into_iter().map(|entry| entry.name).filter(|name| known.covers(name)));
             if !at.as_ref().is_some_and(|last| known.covers(last)) {
                 break;
             }
         }
-        let mut ops: Vec<Op> = Vec::with_capacity(page.entries.len() + 1);
+        let mut news = Vec::with_capacity(page.entries.len());
         for (name, node) in page.entries {
             gone.remove(&name);
-            ops.push(Op::AdoptName { parent: folder, name, node: Some(Box::new(node)) });
+            news.push(RemoteChange::Name { parent: folder, name, node: Some(Box::new(node)) });
         }
-        ops.extend(gone.into_iter().map(|name| Op::AdoptName { parent: folder, name, node: None }));
-        ops.push(record(&folder.0.to_be_bytes(), Some(known.encode())));
-        Ok(ops)
+        news.extend(gone.into_iter().map(|name| RemoteChange::Name { parent: folder, name, node: None }));
+        Ok((news, known))
     }
 }
 
@@ -224,16 +243,17 @@ impl Catalog for Mirror {
         self.single_flight.missed(parent, name);
         let found = self.ask(
             parent,
-            |mirror| mirror.kept_name(parent, name),
-            |mirror| {
-                let node = mirror.origin.find(parent, name)?.map(Box::new);
+            || self.kept_name(parent, name),
+            || {
+                let node = self.origin.find(parent, name)?.map(Box::new);
                 if node.is_some() {
-                    mirror.single_flight.found(parent, name);
+                    self.single_flight.found(parent, name);
                 }
                 // Without a mark, a comparison with the server would skip the folder.
-                let mark = mirror.known(parent)?.encode();
-                let named = Op::AdoptName { parent, name: name.clone(), node };
-                Ok(vec![named, record(&parent.0.to_be_bytes(), Some(mark))])
+                Ok((
+                    vec![RemoteChange::Name { parent, name: name.clone(), node }],
+                    self.store.known_entries(parent)?,
+                ))
             },
         );
         match found {
@@ -243,13 +263,13 @@ impl Catalog for Mirror {
     }
 
     fn lookup_here(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        self.kept.lookup(parent, name)
+        self.local().lookup(parent, name)
     }
 
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         loop {
-            let known = self.known(parent)?;
-            let listed = self.kept.list(parent, after, limit)?;
+            let known = self.store.known_entries(parent)?;
+            let listed = self.local().list(parent, after, limit)?;
             // Names after the known part of the folder may be missing.
             let is_sure = listed.len() == limit && listed.last().is_none_or(|last| known.covers(&last.name));
             if known == KnownEntries::All || is_sure {
@@ -257,8 +277,8 @@ impl Catalog for Mirror {
             }
             let asked = self.ask(
                 parent,
-                |mirror| Ok((mirror.known(parent)? != known).then_some(())),
-                |mirror| mirror.more_entries(parent, &known),
+                || Ok((self.store.known_entries(parent)? != known).then_some(())),
+                || self.more_entries(parent, &known),
             );
             if let Err(error) = &asked
                 && self.is_known_offline(parent, error)?
@@ -279,7 +299,7 @@ impl Catalog for Mirror {
             self.check_writable()?;
         }
         self.load_required(ops)?;
-        self.kept.prepare(ops)
+        self.local().prepare(ops)
     }
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
@@ -287,9 +307,10 @@ impl Catalog for Mirror {
             return Ok(Committed::default());
         }
         if commit.ops.iter().all(is_own) {
-            return self.kept.commit(commit);
+            return self.store.commit(commit);
         }
-        let committed = self.kept.commit(Commit { ops: self.local_ops(commit.ops)?, ..commit })?;
+        self.check_ids(&commit.ops)?;
+        let committed = self.store.commit(commit)?;
         if let Some(notify) = self.on_queued.get() {
             notify();
         }
@@ -300,8 +321,16 @@ impl Catalog for Mirror {
         Some(self)
     }
 
-    larder_store::forward_catalog!(this => this.kept;
+    larder_store::forward_catalog!(this => this.local();
         node, names, xattr, xattrs, record, records_page, stored, stored_page, first_node_from, newest_ctime,
         versions_page, deleted_page, deleted_as, moved_away, arrivals, changes, now, locks, counts, used_bytes
     );
+}
+
+/// Returns true if `op` concerns only this device, and is not sent.
+fn is_own(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::SetRecord { .. } | Op::Lock(_) | Op::Put(_) | Op::Remove { .. } | Op::PurgeHistory { .. }
+    )
 }

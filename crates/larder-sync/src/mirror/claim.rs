@@ -10,8 +10,10 @@
 //! See `docs/decisions/0409-entries-count-as-sent-after-a-start.md`.
 
 use super::catalog::Mirror;
-use larder_core::Result;
-use larder_store::catalog::{Durability, Op, QueuedEntry};
+use crate::outbox::note_sent;
+use larder_core::{QueuedEntry, Result};
+use larder_store::Durability;
+use larder_store::kv_catalog::Txn;
 use std::sync::atomic::Ordering;
 
 /// The most entries that stay open before a claimed one. Any others count as claimed, which costs bytes and
@@ -21,7 +23,7 @@ const OPEN_MAX: usize = 1024;
 impl Mirror {
     /// Claims up to `limit` outbox entries from `number` on, and all entries before them.
     pub fn take(&self, number: u64, limit: usize) -> Result<Vec<QueuedEntry>> {
-        self.claim(&self.kept.queued(number, limit)?, &[])
+        self.claim(&self.store.queued(number, limit)?, &[])
     }
 
     /// Claims `entries`, which must be in the order of the outbox. Returns their present state, without those
@@ -48,32 +50,32 @@ impl Mirror {
         let behind = was.others.iter().filter(|number| **number >= before);
         let open: Vec<u64> = stay.chain(behind).copied().take(OPEN_MAX).collect();
         if was.from < before || open != was.others {
-            self.store_claim(vec![Op::Sent { before, except: open }])?;
+            self.store_claim(|txn| note_sent(txn, before, open))?;
         }
         Ok(())
     }
 
     /// Returns which entries are open.
     pub(crate) fn open_entries(&self) -> Result<OpenEntries> {
-        Ok(OpenEntries { from: self.kept.queue_state()?.sent, others: self.kept.deferred_numbers()? })
+        Ok(OpenEntries { from: self.store.queue_state()?.sent, others: self.store.open_numbers()? })
     }
 
     /// Makes the claims durable, with the entries. If power loss took back a change that the server has
     /// applied, the next change of the same file would conflict with it.
-    fn store_claim(&self, ops: Vec<Op>) -> Result<()> {
+    fn store_claim(&self, claim: impl FnOnce(&mut Txn<'_>) -> Result<()>) -> Result<()> {
         self.is_claim_volatile.store(true, Ordering::Relaxed);
-        self.commit_here(ops, Durability::Power)?;
+        self.store.edit((self.now)(), Durability::Power, claim)?;
         self.is_claim_volatile.store(false, Ordering::Relaxed);
         Ok(())
     }
 
     /// Checks that the claims are durable. After a failed sync, they are not.
     pub(super) fn check_claims(&self) -> Result<()> {
-        if self.is_claim_volatile.load(Ordering::Relaxed) { self.store_claim(Vec::new()) } else { Ok(()) }
+        if self.is_claim_volatile.load(Ordering::Relaxed) { self.store_claim(|_| Ok(())) } else { Ok(()) }
     }
 
     fn entry_now(&self, number: u64) -> Result<Option<QueuedEntry>> {
-        let next = self.kept.queued(number, 1)?.into_iter().next();
+        let next = self.store.queued(number, 1)?.into_iter().next();
         Ok(next.filter(|next| next.number == number))
     }
 
@@ -86,7 +88,7 @@ impl Mirror {
         others.sort_unstable();
         others.dedup();
         if others.len() > count && others.len() <= OPEN_MAX {
-            self.commit_here(vec![Op::Sent { before: from, except: others }], Durability::Process)?;
+            self.store.edit((self.now)(), Durability::Process, |txn| note_sent(txn, from, others))?;
         }
         Ok(())
     }

@@ -1,16 +1,15 @@
 //! The exchange between a mirror and its server: the change feed, ids for new nodes, and the outbox.
 
 use super::acknowledged::acknowledged_record;
-use super::adoption::{adopt_change, cursor_record};
+use super::adoption::{Update, cursor_record};
 use super::catalog::Mirror;
 use super::ids::{Ids, UsedBlocks, none_left, none_yet};
 use super::own_times::OwnTimes;
-use larder_core::{ChunkId, Error, ErrorKind, Name, NodeId, Result, Timestamp};
+use crate::outbox::{self, QueueState, Rewrite, keys};
+use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result};
 use larder_protocol::{FeedPage, Pushed, QuotaSpace, Refused, RemoteChange};
-use larder_store::catalog::record_keys::pushing;
 use larder_store::catalog::{
-    Commit, Committed, Durability, HeldContent, Op, Outbox, OutboxStep, QueueState, QueuedEntry, RawTable,
-    Replace, Unlink,
+    CatalogChange, Durability, HeldContent, Op, Outbox, OutboxStep, RawTable, Replace, Unlink,
 };
 use std::ops::Range;
 
@@ -30,13 +29,13 @@ impl Mirror {
         *self.space.lock()
     }
 
-    /// Applies up to `limit` changes of the server. Returns true if there are more. `commit` commits them and
-    /// invalidates the caches of readers.
+    /// Applies up to `limit` changes of the server. Returns what they have changed here, and true if there
+    /// are more.
     ///
     /// # Errors
     /// `Conflict` if the feed no longer reaches back that far, or the server has lost changes of this device,
-    /// and [`Mirror::compare`] is needed; errors from the server and from `commit`.
-    pub fn follow(&self, limit: usize, commit: impl FnOnce(Vec<Op>) -> Result<()>) -> Result<bool> {
+    /// and [`Mirror::compare`] is needed.
+    pub fn follow(&self, limit: usize) -> Result<(Vec<CatalogChange>, bool)> {
         let turn = self.exchange.lock();
         let FeedPage { news, cursor, more, space } = self.origin.changes(&self.cursor()?, limit)?;
         let acknowledged = self.acknowledged()?;
@@ -45,13 +44,11 @@ impl Mirror {
         }
         *self.space.lock() = space;
         let keeping = self.keeping.lock();
-        let mut ops: Vec<Op> = news.into_iter().map(adopt_change).collect();
-        ops.push(cursor_record(&cursor));
+        let mut records = vec![cursor_record(cursor)];
         if acknowledged.is_some() && !more {
-            ops.push(acknowledged_record(None));
+            records.push(acknowledged_record(None));
         }
-        self.single_flight.note_news(&ops);
-        commit(ops)?;
+        let changes = self.store_server_state(Update { news, records }, None, |_| Ok(()))?;
         drop((keeping, turn));
         // If this fails, the old ids remain in use, and the next call tries again. `require_ids` requests the
         // first ones.
@@ -60,13 +57,13 @@ impl Mirror {
         {
             tracing::debug!(%error, "cannot renew the id range");
         }
-        Ok(more)
+        Ok((changes, more))
     }
 
     /// Takes a block of ids; `None` if the user may only read. If the server grants none for another reason,
     /// the mirror gets them later.
     pub(super) fn take_ids(&self) -> Result<Option<Ids>> {
-        let record = self.kept.record(RawTable::Pushing, pushing::RANGE)?;
+        let record = self.local().record(RawTable::Pushing, keys::RANGE)?;
         if let Some(taken) = record.as_deref().map(UsedBlocks::decode) {
             let mut taken = taken.ok_or_else(|| Error::corrupt("invalid record of the id range"))?;
             if let Some(ids) = self.take_block(&mut taken, self.run)? {
@@ -155,7 +152,7 @@ impl Mirror {
         // The server returns a range again if it has seen no id of it. Nodes with ids from it may still be in
         // the outbox, so its blocks stay taken.
         let kept =
-            self.kept.record(RawTable::Pushing, pushing::RANGE)?.as_deref().and_then(UsedBlocks::decode);
+            self.local().record(RawTable::Pushing, keys::RANGE)?.as_deref().and_then(UsedBlocks::decode);
         let mut taken = kept.filter(|taken| taken.range == range).unwrap_or_else(|| UsedBlocks::new(range));
         // A server restored from a backup may assign a range twice; with random blocks, two devices are
         // unlikely to collide in it.
@@ -165,9 +162,9 @@ impl Mirror {
 
     fn take_block(&self, taken: &mut UsedBlocks, random: u64) -> Result<Option<Range<u64>>> {
         let Some(ids) = taken.take(random) else { return Ok(None) };
-        let value = Some(taken.encode());
-        let record = Op::SetRecord { table: RawTable::Pushing, key: pushing::RANGE.to_vec(), value };
-        self.commit_here(vec![record], Durability::Power)?;
+        self.store.edit((self.now)(), Durability::Power, |txn| {
+            txn.set_record(RawTable::Pushing, keys::RANGE, Some(taken.encode()))
+        })?;
         Ok(Some(ids))
     }
 
@@ -202,37 +199,32 @@ impl Mirror {
         Ok(())
     }
 
-    /// Checks local changes and returns the operations that apply and queue them.
-    pub(super) fn local_ops(&self, ops: Vec<Op>) -> Result<Vec<Op>> {
+    /// Checks that the user may make changes, and that new nodes have ids of this opening.
+    pub(super) fn check_ids(&self, ops: &[Op]) -> Result<()> {
         let Some(ids) = self.ids() else { return Err(read_only()) };
         if ops.iter().any(|op| matches!(op, Op::Create { node, .. } if !ids.has(node.id))) {
             return Err(none_left());
         }
-        Ok(ops.into_iter().map(|op| Op::Local(Box::new(op))).collect())
+        Ok(())
     }
 
     /// Returns the state of the outbox.
     pub fn queue_len(&self) -> Result<QueueState> {
-        self.kept.queue_state()
+        self.store.queue_state()
     }
 
     /// Pushes entries from [`Mirror::claim`] to the server and removes those that it applied. None of them
     /// may depend on an earlier entry that is left out ([`larder_policy::push::DeferredEntries`]).
-    /// `commit` commits the server's response, as for [`Mirror::follow`].
     ///
     /// # Errors
     /// Errors from the server, after which it is unknown how many entries were applied; pushing them again is
-    /// idempotent. Errors from the index and from `commit`.
-    pub fn push(
-        &self,
-        entries: &[QueuedEntry],
-        commit: impl FnOnce(Vec<Op>) -> Result<()>,
-    ) -> Result<PushOutcome> {
+    /// idempotent.
+    pub fn push(&self, entries: &[QueuedEntry]) -> Result<PushOutcome> {
         let mut is_held = false;
         for head in entries.iter().flat_map(|entry| &entry.steps).filter_map(OutboxStep::head) {
-            is_held |= HeldContent::read(&*self.kept, head)?.is_some();
+            is_held |= HeldContent::read(self.local(), head)?.is_some();
         }
-        self.push_as(entries, is_held.then_some(&[]), commit)
+        self.push_as(entries, is_held.then_some(&[]))
     }
 
     /// Does the same as [`Mirror::push`], also for contents with chunks that neither this device nor the
@@ -241,21 +233,11 @@ impl Mirror {
     ///
     /// # Errors
     /// Same as [`Mirror::push`].
-    pub fn push_held(
-        &self,
-        entries: &[QueuedEntry],
-        sources: &[NodeId],
-        commit: impl FnOnce(Vec<Op>) -> Result<()>,
-    ) -> Result<PushOutcome> {
-        self.push_as(entries, Some(sources), commit)
+    pub fn push_held(&self, entries: &[QueuedEntry], sources: &[NodeId]) -> Result<PushOutcome> {
+        self.push_as(entries, Some(sources))
     }
 
-    fn push_as(
-        &self,
-        entries: &[QueuedEntry],
-        sources: Option<&[NodeId]>,
-        commit: impl FnOnce(Vec<Op>) -> Result<()>,
-    ) -> Result<PushOutcome> {
+    fn push_as(&self, entries: &[QueuedEntry], sources: Option<&[NodeId]>) -> Result<PushOutcome> {
         if entries.is_empty() {
             return Ok(PushOutcome { done: 0, refused: None });
         }
@@ -264,7 +246,7 @@ impl Mirror {
         let _turn = self.exchange.lock();
         let mut times = OwnTimes::default();
         let sent =
-            entries.iter().map(|queued| times.entry(queued, &*self.kept)).collect::<Result<Vec<_>>>()?;
+            entries.iter().map(|queued| times.entry(queued, &self.store)).collect::<Result<Vec<_>>>()?;
         let pushed = match sources {
             Some(sources) => self.origin.push_held(&sent, sources),
             None => self.origin.push(&sent),
@@ -272,41 +254,21 @@ impl Mirror {
         let Pushed { done, refused, news, cursor } = pushed?;
         let acknowledged = cursor.map(|cursor| self.acknowledge(&cursor)).transpose()?.flatten();
         let _keeping = self.keeping.lock();
-        let mut ops = Vec::with_capacity(news.len() + 2);
-        let numbers: Vec<u64> = entries.iter().take(done).map(|entry| entry.number).collect();
-        if !numbers.is_empty() {
-            ops.push(Op::Acknowledge { numbers });
-        }
-        ops.extend(acknowledged);
-        ops.extend(times.taken(&news));
-        ops.extend(news.iter().cloned().map(adopt_change));
-        self.single_flight.note_news(&ops);
-        commit(ops)?;
+        let update = Update { news: news.clone(), records: Vec::from_iter(acknowledged) };
+        self.store_server_state(update, None, |txn| {
+            entries.iter().take(done).try_for_each(|entry| outbox::acknowledge(txn, entry.number))?;
+            times.record_accepted(txn, &news)
+        })?;
         Ok(PushOutcome { done, refused: refused.map(|why| (why, news)) })
     }
 
     /// Replaces an entry as decided by [`Mirror::resolve`], and applies the server's state of the names and
     /// nodes that the entry no longer touches.
-    ///
-    /// # Errors
-    /// Errors of [`Op::RewriteEntry`] and from `commit`.
-    pub fn rewrite(
-        &self,
-        mut ops: Vec<Op>,
-        news: Vec<RemoteChange>,
-        commit: impl FnOnce(Vec<Op>) -> Result<()>,
-    ) -> Result<()> {
+    pub fn rewrite(&self, rewrite: Rewrite, news: Vec<RemoteChange>) -> Result<()> {
         let _turn = self.exchange.lock();
         let _keeping = self.keeping.lock();
-        ops.extend(news.into_iter().map(adopt_change));
-        self.single_flight.note_news(&ops);
-        commit(ops)
-    }
-
-    /// Commits to the local catalog only.
-    pub(super) fn commit_here(&self, ops: Vec<Op>, durability: Durability) -> Result<Committed> {
-        let at = (self.now)();
-        self.kept.commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability })
+        self.store_server_state(Update { news, records: Vec::new() }, None, |txn| rewrite.apply(txn))
+            .map(drop)
     }
 }
 
@@ -330,22 +292,15 @@ impl Outbox for Mirror {
     }
 
     fn verify_acknowledged(&self) -> Result<()> {
-        self.verify_positions()
+        let now = self.origin.changes(&self.cursor()?, 1)?.cursor;
+        self.acknowledged()?.map_or(Ok(()), |last| self.check_acknowledged(&last, &now))
     }
 
-    fn queued(&self, number: u64, limit: usize) -> Result<Vec<QueuedEntry>> {
-        self.kept.queued(number, limit)
+    fn is_queued(&self, node: NodeId) -> Result<bool> {
+        Ok(self.store.queued_times(node, None)? > 0)
     }
 
-    fn queue_state(&self) -> Result<QueueState> {
-        self.kept.queue_state()
-    }
-
-    fn queued_times(&self, node: NodeId, name: Option<&Name>) -> Result<u32> {
-        self.kept.queued_times(node, name)
-    }
-
-    fn server_ctime(&self, node: NodeId) -> Result<Option<Timestamp>> {
-        self.kept.server_ctime(node)
+    fn is_removed_at_server(&self, node: NodeId) -> Result<bool> {
+        self.store.is_removed_at_server(node)
     }
 }

@@ -1,9 +1,9 @@
 //! The progress of a comparison between a mirror and its server.
 
-use larder_core::{Error, NodeId, Result};
+use crate::outbox::{ReconcileMarker, keys};
+use larder_core::{NodeId, Result};
 use larder_store::Op;
-use larder_store::catalog::record_keys::pushing;
-use larder_store::catalog::{Catalog, RawTable, ReconcileMarker};
+use larder_store::catalog::{Catalog, RawTable};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
@@ -28,18 +28,16 @@ pub(super) type PendingFolders = Option<VecDeque<NodeId>>;
 
 impl ComparisonProgress {
     /// Returns the comparison that was not finished.
-    ///
-    /// # Errors
-    /// Errors from the index; `Corrupt` for an invalid record.
     pub(super) fn unfinished(catalog: &dyn Catalog) -> Result<Option<Self>> {
-        let record = catalog.record(RawTable::Pushing, pushing::COMPARISON)?;
-        let round = record.as_deref().map(|json| serde_json::from_slice(json)).transpose();
-        round.map_err(|e| Error::corrupt("invalid record of a comparison").with_source(e))
+        keys::from_json(catalog.record(RawTable::Pushing, keys::COMPARISON)?)
     }
 
     /// Returns the operation that records the progress; `None` ends the comparison.
     pub(super) fn record(round: Option<&Self>) -> Op {
-        let value = round.map(|round| serde_json::to_vec(round).expect("plain values always serialize"));
-        Op::SetRecord { table: RawTable::Pushing, key: pushing::COMPARISON.to_vec(), value }
+        Op::SetRecord {
+            table: RawTable::Pushing,
+            key: keys::COMPARISON.to_vec(),
+            value: round.map(keys::to_json),
+        }
     }
 }

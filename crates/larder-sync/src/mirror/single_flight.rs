@@ -2,7 +2,8 @@
 //! overtaken.
 
 use larder_core::{Error, Name, Node, NodeId, Result};
-use larder_store::catalog::{CatalogChange, Op};
+use larder_protocol::RemoteChange;
+use larder_store::CatalogChange;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -86,16 +87,16 @@ impl SingleFlight {
     }
 
     /// Records names and nodes that the feed reported, for callers whose response may be older.
-    pub(super) fn note_news(&self, ops: &[Op]) {
+    pub(super) fn note_news(&self, news: &[RemoteChange]) {
         let mut state = self.state.lock();
-        for op in ops {
-            if let Op::AdoptName { parent, name, .. } = op
+        for change in news {
+            if let RemoteChange::Name { parent, name, .. } = change
                 && let Some(reported) = state.folders.get_mut(parent)
             {
                 reported.names.insert(name.clone());
                 reported.limit();
             }
-            if let Op::Adopt { node: remote, .. } | Op::AdoptName { node: Some(remote), .. } = op {
+            if let RemoteChange::Node(remote) | RemoteChange::Name { node: Some(remote), .. } = change {
                 state.note_version(&remote.node);
             }
         }
@@ -140,32 +141,32 @@ impl SingleFlight {
 }
 
 impl Turn<'_> {
-    /// Returns true if the feed has reported a newer state of a node than `ops` have, which were made from a
+    /// Returns true if the feed has reported a newer state of a node than `news`, which come from a
     /// response, or so much that this is unknown. The mirror ignores the feed's state of a node that it does
     /// not know yet. It would then take the older state from the response, as it would for a node that was
     /// marked as stale since.
-    pub(super) fn is_overtaken(&self, ops: &[Op]) -> bool {
+    pub(super) fn is_overtaken(&self, news: &[RemoteChange]) -> bool {
         let state = self.single_flight.state.lock();
         let Some(reported) = state.folders.get(&self.folder) else { return false };
-        let is_old = |op: &Op| match op {
-            Op::AdoptName { name, node: Some(remote), .. } if !reported.names.contains(name) => {
+        let is_old = |change: &RemoteChange| match change {
+            RemoteChange::Name { name, node: Some(remote), .. } if !reported.names.contains(name) => {
                 reported.versions.get(&remote.node.id).is_some_and(|newest| *newest > remote.node.version)
             }
             _ => false,
         };
-        reported.is_incomplete || ops.iter().any(is_old)
+        reported.is_incomplete || news.iter().any(is_old)
     }
 
-    /// Returns `ops`, made from a response, without the names that the feed has reported since: the feed is
-    /// at least as new.
-    pub(super) fn without_overtaken(&self, ops: Vec<Op>) -> Vec<Op> {
+    /// Removes the names from a response that the feed has reported since: the feed is at least as new.
+    pub(super) fn drop_overtaken(&self, news: &mut Vec<RemoteChange>) {
         let reported = self.single_flight.state.lock().folders.get_mut(&self.folder).map(std::mem::take);
         let reported = reported.unwrap_or_default();
-        let is_true = |op: &Op| match op {
-            Op::AdoptName { parent, name, .. } => *parent != self.folder || !reported.names.contains(name),
+        news.retain(|change| match change {
+            RemoteChange::Name { parent, name, .. } => {
+                *parent != self.folder || !reported.names.contains(name)
+            }
             _ => true,
-        };
-        ops.into_iter().filter(is_true).collect()
+        });
     }
 }
 
@@ -187,9 +188,9 @@ mod tests {
         let turn = single_flight.turn(folder).expect("no other caller has the turn");
         let change = |number: usize| {
             let name = Name::new(number.to_string()).expect("the name is valid");
-            Op::AdoptName { parent: folder, name, node: None }
+            RemoteChange::Name { parent: folder, name, node: None }
         };
-        let changes: Vec<Op> = (0..=REPORTED_MAX).map(change).collect();
+        let changes: Vec<RemoteChange> = (0..=REPORTED_MAX).map(change).collect();
         let (last, others) = changes.split_last().expect("there are some");
         single_flight.note_news(others);
         assert!(!turn.is_overtaken(&[]));

@@ -8,11 +8,12 @@
 //!
 //! See `docs/decisions/0420-changes-are-sent-as-they-were-at-one-moment.md`.
 
-use larder_core::{NodeId, Result, existing};
+use crate::outbox::MirrorStore;
+use larder_core::{NodeId, QueuedEntry, Result, existing};
 use larder_policy::push::{Cut, DeferredEntries, PushEvent};
 use larder_policy::{PushSchedule, Tick};
 use larder_protocol::PUSHED_MAX;
-use larder_store::catalog::{Outbox, OutboxStep, QueuedEntry};
+use larder_store::catalog::OutboxStep;
 use std::collections::BTreeSet;
 
 /// Maximum content of new files that go ahead, unless a single one has more.
@@ -39,7 +40,7 @@ impl Batch {
     /// Searches `outbox` from its beginning for at most `len_max` entries. If there are any, folders to
     /// which they may refer no longer stay behind.
     pub(super) fn next(
-        outbox: &dyn Outbox,
+        outbox: &MirrorStore,
         schedule: &mut PushSchedule,
         now: Tick,
         len_max: usize,
@@ -59,7 +60,7 @@ impl Batch {
         }
     }
 
-    fn search(outbox: &dyn Outbox, schedule: &mut PushSchedule, now: Tick) -> Result<Self> {
+    fn search(outbox: &MirrorStore, schedule: &mut PushSchedule, now: Tick) -> Result<Self> {
         let mut batch = Self::default();
         let mut waiting = DeferredEntries::default();
         let mut number = 0;
@@ -161,15 +162,15 @@ impl Batch {
 
 /// Returns true if this device has deleted the file of an entry since. The deletion makes room, but waits for
 /// the answer to the entry.
-fn is_removed(entry: &QueuedEntry, outbox: &dyn Outbox) -> bool {
+fn is_removed(entry: &QueuedEntry, outbox: &MirrorStore) -> bool {
     let [step] = &entry.steps[..] else { return false };
-    let node = step.subject().map(|id| existing(outbox.node(id)));
+    let node = step.subject().map(|id| existing(outbox.catalog().node(id)));
     node.is_some_and(|node| node.is_ok_and(|node| node.is_none_or(|node| node.nlink == 0)))
 }
 
 /// Returns the folders behind a cut that have new or removed names; all of them if the outbox is too long to
 /// find out. Their place in the outbox says nothing: a later write moves the entry of a new file to the end.
-fn with_changed_names(cut: &Cut, outbox: &dyn Outbox) -> Result<BTreeSet<NodeId>> {
+fn with_changed_names(cut: &Cut, outbox: &MirrorStore) -> Result<BTreeSet<NodeId>> {
     let end = cut.end.unwrap_or(u64::MAX);
     let mut found = BTreeSet::new();
     let mut number = 0;
@@ -202,7 +203,7 @@ fn is_addition(entry: &QueuedEntry) -> bool {
 }
 
 /// Returns the folders in which an entry changes files.
-pub(super) fn folders_of(entry: &QueuedEntry, outbox: &dyn Outbox) -> Result<Vec<NodeId>> {
+pub(super) fn folders_of(entry: &QueuedEntry, outbox: &MirrorStore) -> Result<Vec<NodeId>> {
     let mut folders = Vec::new();
     for step in &entry.steps {
         folders.extend(step.touches().names.into_iter().map(|at| at.0));
@@ -211,7 +212,7 @@ pub(super) fn folders_of(entry: &QueuedEntry, outbox: &dyn Outbox) -> Result<Vec
         | OutboxStep::Xattr { node, .. } = step
         {
             // The times of a folder change with its names.
-            let node = existing(outbox.node(*node))?;
+            let node = existing(outbox.catalog().node(*node))?;
             folders.extend(node.map(|node| if node.is_folder() { node.id } else { node.parent }));
         }
     }

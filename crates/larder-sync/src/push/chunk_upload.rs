@@ -2,10 +2,12 @@
 //! server refuses an entry whose chunks it lacks.
 
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ErrorKind, Head, KeepHeld, LazyManifest, ManifestEntry, Result, existing};
+use larder_core::{
+    ChunkId, Error, ErrorKind, Head, KeepHeld, LazyManifest, ManifestEntry, QueuedEntry, Result, existing,
+};
 use larder_drive::{Drive, Fetch};
 use larder_protocol::{ASKED_MAX, HELD_MAX, HeldFile, Origin, SENT_MAX_BYTES, SendingPause};
-use larder_store::catalog::{HeldContent, QueuedEntry};
+use larder_store::catalog::HeldContent;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

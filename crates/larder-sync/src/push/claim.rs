@@ -3,9 +3,8 @@
 
 use super::batch::Batch;
 use super::uploader::Uploader;
-use larder_core::Result;
+use larder_core::{QueuedEntry, Result};
 use larder_policy::push::PushEvent;
-use larder_store::catalog::QueuedEntry;
 
 impl Uploader {
     /// Sends the chunks of the entries in `batch` that the server lacks, and claims them.

@@ -19,13 +19,13 @@ mod salvage;
 mod unsent;
 mod uploader;
 
+use crate::outbox::QueueState;
 use crate::{ConflictPolicy, Mirror, SyncParts};
 use arrivals::Arrivals;
 use chunk_upload::ChunkUpload;
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::push::{GATHER, PushEvent};
-use larder_store::catalog::{Outbox, QueueState};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -133,7 +133,7 @@ impl Pusher {
         let Resolutions { resolved, conflicts, .. } = *self.shared.resolutions.lock();
         let recovered = self.shared.mirror.recovered();
         let (entries, mut state) = self.shared.number_arrivals()?;
-        let first = self.shared.mirror.queued(0, 1)?.first().map(|entry| entry.number);
+        let first = self.shared.mirror.store.queued(0, 1)?.first().map(|entry| entry.number);
         let oldest = first.and_then(|first| state.arrivals.get(first)).map(|at| at.elapsed());
         let trouble = state.trouble.clone();
         Ok(PushStatus { entries, oldest, trouble, sent_bytes, resolved, conflicts, recovered })

@@ -6,8 +6,8 @@
 
 use super::batch::Batch;
 use super::uploader::Uploader;
-use larder_core::{Result, existing};
-use larder_store::catalog::{OutboxStep, QueuedEntry};
+use larder_core::{QueuedEntry, Result, existing};
+use larder_store::catalog::OutboxStep;
 
 /// Smaller contents are sent at once, which costs about as much as a request.
 const ASKED_MIN_BYTES: u64 = 64 << 10;

@@ -17,12 +17,12 @@ use crate::RetryStage;
 use bytes::Bytes;
 use larder_core::{
     ChunkId, Error, ErrorKind, Head, HeadBuilder, LocatedExtent, ManifestCursor, ManifestEntry, NodeId,
-    Result,
+    QueuedEntry, Result,
 };
 use larder_policy::push::PushEvent;
 use larder_protocol::{ASKED_MAX, Cancel, FETCHED_MAX, PUSHED_MAX, Refused, SOURCES_MAX};
 use larder_store::Lease;
-use larder_store::catalog::{Outbox, OutboxStep, QueuedEntry, entries};
+use larder_store::catalog::{OutboxStep, entries};
 use std::collections::HashSet;
 use std::slice;
 
@@ -36,14 +36,13 @@ impl Uploader {
             self.report(PushEvent::Deferred(entry, Error::unavailable("an earlier change was not sent yet")));
             return Ok(true);
         }
-        let first = self.mirror.queued(0, PUSHED_MAX)?;
+        let first = self.mirror.store.queued(0, PUSHED_MAX)?;
         let passed: Vec<u64> =
             first.iter().map(|other| other.number).take_while(|other| *other < entry.number).collect();
         let Some(entry) = self.mirror.claim(slice::from_ref(entry), &passed)?.pop() else { return Ok(true) };
-        let commit = |ops| self.commit(ops);
         let answer = match sources {
-            Some(sources) => self.mirror.push_held(slice::from_ref(&entry), sources, commit)?,
-            None => self.mirror.push(slice::from_ref(&entry), commit)?,
+            Some(sources) => self.mirror.push_held(slice::from_ref(&entry), sources)?,
+            None => self.mirror.push(slice::from_ref(&entry))?,
         };
         match answer.refused {
             None => {
@@ -84,8 +83,8 @@ impl Uploader {
             lost_bytes,
             "content lost on this device; the rest is saved as a recovered file"
         );
-        let ops = self.with_options(RetryStage::Over, |how| self.mirror.recover_rest(&entry, how))?;
-        self.mirror.rewrite(ops, Vec::new(), |ops| self.commit(ops)).map(|()| true)
+        let rewrite = self.with_options(RetryStage::Over, |how| self.mirror.recover_rest(&entry, how))?;
+        self.mirror.rewrite(rewrite, Vec::new()).map(|()| true)
     }
 
     /// Returns the files whose contents list chunks of an entry that are not here. A program has copied them

@@ -3,7 +3,6 @@
 use super::Pusher;
 use larder_core::{Head, NodeId, Result};
 use larder_protocol::PUSHED_MAX;
-use larder_store::catalog::Outbox;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ impl Pusher {
     /// Sends what waits, at most for `limit`, and as long as nothing prevents it. Returns what is left.
     pub fn finish(&self, limit: Duration) -> Result<UnsentFiles> {
         self.rush(limit)?;
-        let outbox = &*self.shared.mirror;
+        let outbox = &self.shared.mirror.store;
         let mut sizes: BTreeMap<NodeId, u64> = BTreeMap::new();
         let mut number = 0;
         for _ in 0..READ_MAX / PUSHED_MAX {
@@ -37,7 +36,7 @@ impl Pusher {
             let sized = |head: &Head| head.size_bytes;
             sizes.extend(heads.filter_map(|step| step.subject().zip(step.head().map(sized))));
         }
-        let changes = outbox.queue_len()?.len;
+        let changes = outbox.queue_state()?.len;
         Ok(UnsentFiles { changes, files: sizes.len() as u64, bytes: sizes.values().sum() })
     }
 }

@@ -7,15 +7,13 @@ use super::batch::{Batch, folders_of};
 use super::chunk_upload::ChunkUpload;
 use super::{ConflictSettings, Label};
 use crate::{ConflictPolicy, Mirror, ResolveOptions, RetryStage, SyncParts};
-use larder_core::{ChunkId, Error, ErrorKind, Result};
+use larder_core::{ChunkId, Error, ErrorKind, QueuedEntry, Result};
+use larder_drive::Drive;
 use larder_drive::conflict::Conflict;
-use larder_drive::{Actor, Drive};
 use larder_policy::push::{PushAction, PushEvent};
 use larder_policy::retry::BASE;
 use larder_policy::{PushSchedule, Tick};
 use larder_protocol::{PUSHED_MAX, Refused, RemoteChange};
-use larder_store::catalog::{Outbox, QueuedEntry};
-use larder_store::{Durability, Op};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::slice;
@@ -77,7 +75,6 @@ pub struct Uploader {
     pub(super) mirror: Arc<Mirror>,
     pub(super) resolutions: Arc<Mutex<Resolutions>>,
     pub(super) schedule: PushSchedule,
-    actor: Actor,
     label: Label,
     recovered: Label,
     begun: Instant,
@@ -96,14 +93,13 @@ pub struct Uploader {
 impl Uploader {
     /// Creates an upload that begins at `begun`.
     pub fn new(parts: SyncParts, settings: ConflictSettings, begun: Instant) -> Self {
-        let SyncParts { drive, mirror, origin, actor } = parts;
+        let SyncParts { drive, mirror, origin, .. } = parts;
         let ConflictSettings { label, recovered, policy } = settings;
         Self {
             chunk_upload: Arc::new(ChunkUpload::new(drive, origin)),
             mirror,
             resolutions: Arc::new(Mutex::new(Resolutions { policy, ..Resolutions::default() })),
             schedule: PushSchedule::default(),
-            actor,
             label,
             recovered,
             begun,
@@ -126,10 +122,6 @@ impl Uploader {
 
     pub(super) fn drive(&self) -> &Drive {
         &self.chunk_upload.drive
-    }
-
-    pub(super) fn commit(&self, ops: Vec<Op>) -> Result<()> {
-        self.drive().commit(&self.actor, Vec::new(), ops, Durability::Process).map(drop)
     }
 
     /// Sends one request if the schedule allows it, then reconciles a part of the folders in doubt.
@@ -157,7 +149,7 @@ impl Uploader {
             PushAction::AwaitRest => StepOutcome::Deferred(self.wait()),
             PushAction::BackOff => return Ok(StepOutcome::Deferred(self.wait())),
         };
-        let compare = || self.mirror.compare_some(RECONCILED_PAGES, |ops| self.commit(ops));
+        let compare = || self.mirror.compare_some(RECONCILED_PAGES);
         match outcome {
             StepOutcome::Sent => match compare() {
                 Ok(_) => {}
@@ -180,11 +172,11 @@ impl Uploader {
     }
 
     fn report_new_entries(&mut self) -> Result<()> {
-        let end = self.mirror.queue_state()?.next;
+        let end = self.mirror.store.queue_state()?.next;
         while self.unreported < end {
-            let page = self.mirror.queued(self.unreported, PUSHED_MAX)?;
+            let page = self.mirror.store.queued(self.unreported, PUSHED_MAX)?;
             for entry in &page {
-                self.report(PushEvent::Queued(entry, &folders_of(entry, &*self.mirror)?));
+                self.report(PushEvent::Queued(entry, &folders_of(entry, &self.mirror.store)?));
             }
             self.unreported = page.last().map_or(end, |last| last.number + 1);
         }
@@ -192,7 +184,7 @@ impl Uploader {
     }
 
     pub(super) fn next_batch(&mut self) -> Result<Batch> {
-        Batch::next(&*self.mirror, &mut self.schedule, self.now, self.batch_max)
+        Batch::next(&self.mirror.store, &mut self.schedule, self.now, self.batch_max)
     }
 
     fn send_batch(&mut self) -> Result<StepOutcome> {
@@ -215,7 +207,7 @@ impl Uploader {
             Ok(entries) => entries,
             Err(error) => return self.defer_unsent(&batch.entries, error, attempted_bytes),
         };
-        let answer = self.mirror.push(&entries, |ops| self.commit(ops))?;
+        let answer = self.mirror.push(&entries)?;
         tracing::debug!(accepted = answer.done, "entries sent");
         if batch.is_last && answer.done == entries.len() {
             self.report(PushEvent::CutEnded);
@@ -302,8 +294,8 @@ impl Uploader {
         let rewritten = match self.with_options(stage, |how| self.mirror.resolve(entry, error, &news, how)) {
             Ok(Some(instead)) => {
                 tracing::info!(entry = entry.number, %error, ?instead, "resolving a conflict");
-                noted = instead.iter().filter(|op| Conflict::is_noted_by(op)).count() as u64;
-                self.mirror.rewrite(instead, news, |ops| self.commit(ops))
+                noted = instead.records.iter().filter(|op| Conflict::is_noted_by(op)).count() as u64;
+                self.mirror.rewrite(instead, news)
             }
             Ok(None) => Err(Error::new(error.kind(), error.what())),
             Err(error) => Err(error),
@@ -393,7 +385,7 @@ impl Uploader {
                 return Ok(());
             }
             if let Some(instead) = self.mirror.without_server_content(entry) {
-                return self.mirror.rewrite(instead, Vec::new(), |ops| self.commit(ops));
+                return self.mirror.rewrite(instead, Vec::new());
             }
             self.refusals_of(entry).unresolved += 1;
             let is_tried = self.refusals_of(entry).unresolved.is_multiple_of(LOST_TRIES);
@@ -409,7 +401,7 @@ impl Uploader {
         {
             // The server may have applied it although the answer was lost. Sending it again is idempotent,
             // and shows that.
-            let pushed = self.mirror.push(slice::from_ref(&claimed), |ops| self.commit(ops))?;
+            let pushed = self.mirror.push(slice::from_ref(&claimed))?;
             if pushed.done > 0 {
                 self.acknowledged(&[claimed]);
                 return Ok(());

@@ -1,6 +1,7 @@
 //! Tests the device side: the mirror of a project, its space on the disk, downloads, ordinary folders that
 //! are synchronised or published, and two devices with their server on a virtual clock.
 
+mod adoption;
 mod download;
 mod eviction;
 mod folder;

@@ -83,7 +83,7 @@ impl Device {
         let drive =
             Drive::open_remote(parts(), DriveSettings::default(), fetch, placements).expect("drive opens");
         let actor = Actor::new(Door::Api, 0, 0, "larder");
-        let parts = SyncParts { drive: drive.clone(), mirror, origin: server.clone(), actor };
+        let parts = SyncParts::new(drive.clone(), mirror, server.clone(), actor);
         Self { drive, parts, faults }
     }
 

@@ -8,7 +8,6 @@ use larder_drive::{
 };
 use larder_policy::push::PushEvent;
 use larder_protocol::{Origin, RulesRecord};
-use larder_store::catalog::Outbox;
 use larder_store::faulty::{Faults, Faulty};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, KvCatalog, Lease, Put};
@@ -33,7 +32,6 @@ pub struct Device {
     pub actor: Actor,
     drive: Arc<Drive>,
     clock: Clock,
-    follower: Actor,
     steps: Mutex<(Uploader, Instant)>,
 }
 
@@ -66,16 +64,15 @@ impl Device {
         let label = Box::new(|_| "conflict".into());
         let recovered = Box::new(|_| "Recovered".into());
         let conflicts = ConflictSettings { label, recovered, policy: ConflictPolicy::KeepBoth };
-        let follower = Actor::new(Door::Api, 0, 0, "larder");
         let begun = Instant::now();
-        let actor = follower.clone();
-        let parts = SyncParts { drive: drive.clone(), mirror: mirror.clone(), origin, actor };
+        let actor = Actor::new(Door::Api, 0, 0, "larder");
+        let parts = SyncParts::new(drive.clone(), mirror.clone(), origin, actor);
         let steps = Uploader::new(parts, conflicts, begun);
         let mount = drive.mount();
         let actor = Actor::new(Door::Mount, 0, 0, "");
         let steps = Mutex::new((steps, begun));
         mount.list(ROOT, None, 9).expect("root folder is readable");
-        Arc::new(Self { server, mount, chunks, mirror, faults, actor, drive, clock, follower, steps })
+        Arc::new(Self { server, mount, chunks, mirror, faults, actor, drive, clock, steps })
     }
 
     /// Creates and publishes a file with this content, and keeps it open.
@@ -133,7 +130,7 @@ impl Device {
                 return;
             }
         }
-        panic!("the outbox does not become empty: {:?}", self.mirror.queued(0, 9));
+        panic!("the outbox does not become empty: {:?}", self.mirror.store.queued(0, 9));
     }
 
     /// Advances the time by `later` and uploads the changes that are due.
@@ -184,7 +181,7 @@ impl Device {
 
     /// Applies all changes of the server.
     pub fn follow(&self) {
-        catch_up(&self.drive, &self.mirror, &self.follower, |_| ()).expect("changes were applied");
+        catch_up(&self.drive, &self.mirror, |_| ()).expect("changes were applied");
     }
 
     /// Purges the history up to now, as a full disk does. Files that are opened later do not protect it.

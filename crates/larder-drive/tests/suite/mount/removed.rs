@@ -7,7 +7,7 @@ use super::name;
 use super::world::{RDONLY, RDWR, ROOT};
 use larder_core::NodeKind;
 use larder_drive::{MakeKind, RenameFlags, Xattr};
-use larder_store::catalog::{Attrs, Outbox, OutboxStep, Unlink};
+use larder_store::catalog::{Attrs, OutboxStep, Unlink};
 use larder_store::{Catalog, Op};
 
 /// Whether earlier changes are uploaded before or after the removal.
@@ -61,7 +61,7 @@ fn replacing_an_unpublished_file_uploads_one_creation() {
     let (_, old) = made.expect("the file is created");
     let (id, new) = device.create("temporary", b"new");
     device.rename("temporary", "file");
-    let queued = device.mirror.queued(0, 100).expect("outbox is readable");
+    let queued = device.mirror.store.queued(0, 100).expect("outbox is readable");
     let mut steps: Vec<OutboxStep> = queued.into_iter().flat_map(|entry| entry.steps).collect();
     steps.retain(|step| !step.touches().names.is_empty());
     let [OutboxStep::Create { at, node }] = &steps[..] else { panic!("expected one creation: {steps:?}") };

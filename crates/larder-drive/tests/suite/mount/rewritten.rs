@@ -152,7 +152,7 @@ fn failed_uploads_leave_one_content_to_send() {
     (0..3).for_each(|_| device.fail_to_push(Duration::from_secs(40)));
     *device.server.fault.lock() = None;
     write_at(&device, handle, 0, b"six");
-    let queued = device.mirror.queued(0, 9).expect("outbox is readable");
+    let queued = device.mirror.store.queued(0, 9).expect("outbox is readable");
     assert_eq!(queued.len(), 1, "all contents are one entry: {queued:?}");
     device.settle(&[handle]);
     assert_eq!((device.uploaded("database"), device.sent_bytes()), (b"six".to_vec(), 6));

@@ -3,9 +3,8 @@
 //! A name that a node was created with needs no record until the node leaves it.
 
 use crate::catalog::{Arrival, Deleted, FormerName, OldVersion};
-use crate::kv::Kv;
+use crate::kv_catalog::keys;
 use crate::kv_catalog::txn::Txn;
-use crate::kv_catalog::{KvCatalog, keys};
 use larder_core::{Name, Node, NodeId, Result, Timestamp};
 use std::collections::BTreeSet;
 
@@ -13,43 +12,9 @@ use std::collections::BTreeSet;
 /// one is kept. A device sends a new file within seconds, and each record costs 60 bytes.
 const BTIME_NEAR_NS: u64 = 60 * 1_000_000_000;
 
-impl KvCatalog {
-    /// Returns the deletions below two prefixes, last names and others, in the order of their keys.
-    pub(in crate::kv_catalog) fn deletions(
-        &self,
-        [last, others]: [Vec<u8>; 2],
-        after: Option<&Deleted>,
-        limit: usize,
-    ) -> Result<Vec<Deleted>> {
-        let key = |kind: fn(NodeId, &Name, Timestamp, NodeId) -> Vec<u8>, gone: &Deleted, parent| {
-            kind(parent, &gone.name, gone.at, gone.node)
-        };
-        let parent = keys::decode_id(&last[1..9])?;
-        let behind_last = after.map(|gone| key(keys::deleted, gone, parent));
-        let behind_others = after.map(|gone| key(keys::unlinked, gone, parent));
-        let mut found = self.kv.scan(&last, behind_last.as_deref(), limit)?;
-        found.extend(self.kv.scan(&others, behind_others.as_deref(), limit)?);
-        found.sort_unstable_by(|(one, _), (two, _)| one[1..].cmp(&two[1..]));
-        found.truncate(limit);
-        let decode = |(key, value): (Vec<u8>, Vec<u8>)| {
-            Ok(Deleted { had_others: key.starts_with(&others[..1]), ..keys::decode(&value)? })
-        };
-        let mut found = found.into_iter().map(decode).collect::<Result<Vec<_>>>()?;
-        // Records below the file itself are for names that it had elsewhere.
-        found.retain(|gone| gone.parent == parent);
-        Ok(found)
-    }
-}
-
 impl Txn<'_> {
     /// Records that `node` had a name until `until`. A draft needs no record, because it was not visible.
-    pub(in crate::kv_catalog) fn leave_name(
-        &mut self,
-        parent: NodeId,
-        name: &Name,
-        node: &Node,
-        until: Timestamp,
-    ) -> Result<()> {
+    pub fn leave_name(&mut self, parent: NodeId, name: &Name, node: &Node, until: Timestamp) -> Result<()> {
         if !node.draft {
             self.keep_empty(node, until)?;
             let former = FormerName { parent, name: name.clone(), node: node.id, until };

@@ -7,7 +7,7 @@
 mod deletions;
 
 use super::counts::{Totals, bytes_of};
-use super::history::{PurgeList, has_one_name};
+use super::history::has_one_name;
 use super::txn::Txn;
 use super::{KvCatalog, keys};
 use crate::catalog::{Commit, Committed, Expect, KnownSize, Op};
@@ -84,7 +84,7 @@ impl DeletedFiles {
         if !self.is_followed {
             return Ok(Some(Deletions::default()));
         }
-        let mut deletions = txn.deletions()?;
+        let mut deletions = deletions::deletions(txn)?;
         if txn.committed.purged > 0 {
             deletions.purged_bytes = txn.totals.freed_since(before);
             deletions.is_unclear |= txn.purged_links;
@@ -152,19 +152,23 @@ impl KvCatalog {
     ///
     /// # Errors
     /// `QuotaExceeded`; `Unavailable` if files are restored in each attempt; errors of the operations.
-    pub(super) fn run_within_quota(&self, commit: Commit, expired: &PurgeList) -> Result<(Committed, u64)> {
+    pub(super) fn run_within_quota(
+        &self,
+        commit: Commit,
+        mut run: impl FnMut(Commit, Option<Quota>) -> Result<Option<(Committed, u64)>>,
+    ) -> Result<(Committed, u64)> {
         let mut quota = self.quota_of(&commit)?;
         for _ in 1..CHECKS_MAX {
             if quota.is_none() {
                 break;
             }
-            if let Some(done) = self.run(commit.clone(), expired, quota)? {
+            if let Some(done) = run(commit.clone(), quota)? {
                 return Ok(done);
             }
             quota = self.quota_of(&commit)?;
         }
         let busy = || Error::unavailable("the quota cannot be checked while files are restored: try again");
-        self.run(commit, expired, quota)?.ok_or_else(busy)
+        run(commit, quota)?.ok_or_else(busy)
     }
 
     /// Returns the quota that `commit` expects. If it would refuse the commit, first counts the deleted files

@@ -3,8 +3,9 @@
 
 use super::fixture::*;
 use larder_core::{ChunkId, ErrorKind, Extent, Head, Name, NodeContent, NodeId, NodeKind, Timestamp};
-use larder_store::catalog::{NewNode, NewRecord, Outbox, RecordTable};
+use larder_store::catalog::{NewNode, NewRecord, RecordTable};
 use larder_store::kv::{Kv, WriteBatch};
+use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional};
 use larder_store::log::LogStore;
 use larder_store::{Catalog, ChunkStore, Commit, Durability, KvCatalog, Op, Put};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -152,7 +153,7 @@ fn quarantined_chunks_are_not_outbox_entries() {
         [ChunkId::from_body(&body(5))]
     );
     let catalog = KvCatalog::open(store.kv(), Timestamp(1), (0, 0)).expect("the catalog opens");
-    assert_eq!(catalog.queued(0, 10).expect("the data is readable").len(), 0);
+    assert_eq!(catalog.pairs(OUTBOX_PREFIX, None, 10).expect("the data is readable").len(), 0);
     assert_eq!(catalog.mark(&*store, |_| ()).expect("the chunks are marked"), 0);
 }
 

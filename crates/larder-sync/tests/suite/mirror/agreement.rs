@@ -1,7 +1,7 @@
 //! Random histories of two devices and a server.
 
 use super::device::Device;
-use super::{ROOT, commit, follow, name, tree};
+use super::{ROOT, follow, name, tree};
 use larder_core::{Name, NodeId, Result};
 use larder_store::catalog::{Attrs, Replace, Unlink};
 use larder_store::{Catalog, Op};
@@ -125,12 +125,10 @@ pub fn act(device: &Device, step: &Step, content: u8) -> Result<()> {
             Ok(())
         }
         Step::Follow { limit: None } => {
-            follow(&device.mirror, &device.kept);
+            follow(&device.mirror);
             Ok(())
         }
-        Step::Follow { limit: Some(limit) } => {
-            device.mirror.follow(limit, |ops| commit(&device.kept, ops).map(drop)).map(drop)
-        }
+        Step::Follow { limit: Some(limit) } => device.mirror.follow(limit).map(drop),
     }
 }
 

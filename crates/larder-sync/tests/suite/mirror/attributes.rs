@@ -88,6 +88,6 @@ fn purged_files_are_recreated_with_all_attributes() {
     assert!(server.catalog.node(file).is_err(), "the file was purged");
     device.write(file, 1).expect("the file is written");
     device.settle();
-    compare(&device.mirror, &device.kept);
+    compare(&device.mirror);
     assert_agreed(&device, &server, &["/file"]);
 }

@@ -2,10 +2,9 @@
 //! it: the server would take the changed entry for the one that it has, and the change would never arrive.
 
 use super::device::{Device, head};
-use super::{ROOT, commit, tree};
-use larder_core::{Error, Result};
+use super::{ROOT, tree};
+use larder_core::{Error, QueuedEntry, Result};
 use larder_store::Catalog;
-use larder_store::catalog::{Outbox, QueuedEntry};
 use larder_store::kv::Kv;
 use larder_store::memory::MemoryKv;
 use larder_testkit::Server;
@@ -33,8 +32,7 @@ fn changes_after_a_failed_sync_and_a_restart_arrive() {
     is_failing.store(true, Ordering::Relaxed);
     assert!(device.mirror.take(0, 9).is_err(), "the claim is not durable");
     let entries = device.mirror.take(0, 9).expect("the outbox is readable");
-    let keep = |ops| commit(&device.kept, ops).map(drop);
-    assert!(device.mirror.push(&entries, keep).is_err(), "the claim is still not durable");
+    assert!(device.mirror.push(&entries).is_err(), "the claim is still not durable");
     let device = Device::over(on_disk, &server);
     device.write(file, 2).expect("the file is written");
     device.settle();
@@ -58,7 +56,7 @@ fn refused_content_keeps_the_order_of_the_last_writes() {
         }
         device.mirror.reopen(&claimed).expect("the server had no room for it");
         let files = || -> Vec<_> {
-            let queued: Vec<QueuedEntry> = device.mirror.queued(0, 9).expect("outbox is readable");
+            let queued: Vec<QueuedEntry> = device.mirror.store.queued(0, 9).expect("outbox is readable");
             let steps = queued.into_iter().flat_map(|entry| entry.steps);
             steps.filter_map(|step| Some((step.subject()?, step.head()?.clone()))).collect()
         };

@@ -1,7 +1,7 @@
 //! After a refusal, the mirror is compared with the server page by page, while changes continue.
 
 use super::device::Device;
-use super::{ROOT, commit, name};
+use super::{ROOT, name};
 use larder_core::{NodeId, NodeKind};
 use larder_store::Op;
 use larder_testkit::Server;
@@ -32,8 +32,12 @@ fn in_doubt() -> (Arc<Server>, Device, NodeId) {
         .run(Op::Unlink { parent: last, name: name("gone"), what: larder_store::catalog::Unlink::File })
         .expect("the change is committed");
     two.settle();
-    let stale = Op::AdoptName { parent: last, name: name("gone"), node: Some(Box::new(removed)) };
-    commit(&two.kept, vec![stale]).expect("the change is committed");
+    let stale = larder_protocol::RemoteChange::Name {
+        parent: last,
+        name: name("gone"),
+        node: Some(Box::new(removed)),
+    };
+    super::adopt(&two.mirror, stale);
     assert_eq!(two.look(last, "gone"), gone);
     two.look(ROOT, "file");
     one.write(file, 1).expect("the file is written");
@@ -59,7 +63,7 @@ fn reconciling_completes_under_constant_writes() {
         assert!(device.mirror.queue_len().expect("outbox is readable").len > 0, "the queue is never empty");
     }
     assert!(rounds > FOLDERS / 2, "reconciling took several rounds: {rounds}");
-    assert!(device.kept.lookup(last, &name("gone")).is_err());
+    assert!(device.mirror.local().lookup(last, &name("gone")).is_err());
 }
 
 #[test]
@@ -78,5 +82,5 @@ fn interrupted_reconciling_resumes_where_it_stopped() {
     let rest = server.asked() - before;
     assert!(half >= FOLDERS / 2 && rest <= FOLDERS / 2 + 4, "{half} and {rest} requests");
     assert!(!doubts(&device));
-    assert!(device.kept.lookup(last, &name("gone")).is_err());
+    assert!(device.mirror.local().lookup(last, &name("gone")).is_err());
 }

@@ -1,10 +1,10 @@
 //! A device in the test process: its mirror, and the actions of its user.
 
-use super::{commit, follow, mirror_over, name, tree};
-use larder_core::{ChunkId, Extent, Head, NodeContent, NodeId, NodeKind, Result, Timestamp};
+use super::{follow, mirror_over, name, tree};
+use larder_core::{ChunkId, Extent, Head, NodeContent, NodeId, NodeKind, QueuedEntry, Result, Timestamp};
 use larder_policy::push::DeferredEntries;
 use larder_protocol::Refused;
-use larder_store::catalog::{NewNode, QueuedEntry, Replace, Unlink};
+use larder_store::catalog::{NewNode, Replace, Unlink};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
@@ -21,8 +21,6 @@ const ROUNDS_MAX: usize = 2000;
 pub struct Device {
     /// The catalog that its user sees.
     pub mirror: Mirror,
-    /// The local catalog below the mirror.
-    pub kept: Arc<dyn Catalog>,
     store: Arc<KvCatalog>,
     /// How it resolves conflicts.
     pub policy: ConflictPolicy,
@@ -49,7 +47,7 @@ impl Device {
     pub fn over(kv: impl Kv + 'static, server: &Arc<Server>) -> Self {
         let (mirror, store) = mirror_over(kv, server);
         let clock = AtomicI64::new(1_000_000);
-        Self { mirror, kept: store.clone(), store, policy: ConflictPolicy::KeepBoth, clock }
+        Self { mirror, store, policy: ConflictPolicy::KeepBoth, clock }
     }
 
     /// Commits an operation.
@@ -128,8 +126,7 @@ impl Device {
             !waits
         });
         let entries: Vec<QueuedEntry> = entries.map(|(_, entry)| entry).collect();
-        let keep = |ops| commit(&self.kept, ops).map(drop);
-        let answer = self.mirror.push(&entries, keep).expect("push succeeded");
+        let answer = self.mirror.push(&entries).expect("push succeeded");
         if let Some((refused, news)) = answer.refused {
             let Refused::Failed(why) = refused else { panic!("this server has every chunk") };
             let entry = &entries[answer.done];
@@ -141,7 +138,7 @@ impl Device {
                 |last| self.mirror.resolve(entry, &why, &news, &how(last)).expect("the refusal is resolved");
             let restated = resolve(RetryStage::Some).or_else(|| resolve(RetryStage::None));
             let restated = restated.unwrap_or_else(|| panic!("{entry:?} cannot be resolved: {why:?}"));
-            self.mirror.rewrite(restated, news, keep).expect("the entry is rewritten");
+            self.mirror.rewrite(restated, news).expect("the entry is rewritten");
         }
         self.compare_some(1);
         !entries.is_empty()
@@ -150,9 +147,7 @@ impl Device {
     /// Continues the comparison with the server by up to `pages` pages; returns true if nothing is left for
     /// now.
     pub fn compare_some(&self, pages: usize) -> bool {
-        self.mirror
-            .compare_some(pages, |ops| commit(&self.kept, ops).map(drop))
-            .expect("the pages are compared")
+        self.mirror.compare_some(pages).expect("the pages are compared")
     }
 
     /// Pushes the whole outbox.
@@ -169,7 +164,7 @@ impl Device {
             !self.mirror.queue_len().expect("outbox is readable").in_doubt,
             "everything is sent and reconciled"
         );
-        follow(&self.mirror, &self.kept);
+        follow(&self.mirror);
     }
 
     /// Returns the contents of all files, by their sizes.

@@ -1,7 +1,7 @@
 //! Two devices and the server change the same tree, with and without exchanging changes in between.
 
 use super::device::{Device, head};
-use super::{ROOT, commit, compare, follow, name, tree};
+use super::{ROOT, compare, follow, name, tree};
 use larder_core::{ErrorKind, Head, NodeContent, NodeKind};
 use larder_store::catalog::{Attrs, NewNode, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, Op};
@@ -120,7 +120,7 @@ fn local_writes_survive_a_removal_on_the_server() {
     server
         .run(Op::Unlink { parent: ROOT, name: name("folder"), what: Unlink::Tree })
         .expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     device.settle();
     assert_eq!(names(&server.catalog), ["/folder", "/folder/file", "/folder/new"]);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
@@ -190,8 +190,7 @@ fn entries_in_flight_do_not_change() {
     let entries = device.mirror.take(0, 9).expect("outbox is readable");
     device.remove(ROOT, "passing").expect("the name is removed");
     device.write(written, 2).expect("the file is written");
-    let keep = |ops| commit(&device.kept, ops).map(drop);
-    assert_eq!(device.mirror.push(&entries, keep).expect("push succeeded").done, 2);
+    assert_eq!(device.mirror.push(&entries).expect("push succeeded").done, 2);
     device.settle();
     assert_eq!(names(&server.catalog), ["/written"]);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
@@ -208,10 +207,10 @@ fn older_server_changes_do_not_undo_local_ones() {
     let to = (ROOT, name("renamed there"));
     device.write(file, 7).expect("the file is written");
     server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert_eq!(names(&device.mirror), ["/renamed there"]);
     assert_eq!(device.mirror.node(file).expect("node exists").head(), Some(&head(7)));
-    compare(&device.mirror, &device.kept);
+    compare(&device.mirror);
     device.settle();
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     assert_eq!(device.contents(), BTreeSet::from([8]));
@@ -237,7 +236,7 @@ fn drafts_are_not_sent() {
     device.push_all();
     assert_eq!(names(&server.catalog), Vec::<String>::new());
     server.make(ROOT, "draft", NodeKind::Folder);
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert_eq!(device.look(ROOT, "draft"), id, "the draft keeps its id");
     device.write(id, 1).expect("the file is published");
     device.settle();
@@ -347,7 +346,7 @@ fn devices_restored_from_a_backup_send_new_changes() {
     device.settle();
     let device = Device::over(backup, &server);
     device.make(ROOT, "offline", Some(4)).expect("file was created");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     device.make(ROOT, "new", Some(5)).expect("file was created");
     device.make(ROOT, "new too", Some(6)).expect("file was created");
     device.settle();
@@ -369,11 +368,10 @@ fn restored_servers_override_newer_mirrored_versions() {
     // As if the device had received newer states than the server has.
     let mut newer = server.named(ROOT, &name("file")).expect("server responds").expect("node exists");
     (newer.node.version, newer.node.mode) = (newer.node.version + 5, 0o777);
-    commit(&device.kept, vec![Op::Adopt { node: Box::new(newer), is_new: false }])
-        .expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    super::adopt(&device.mirror, larder_protocol::RemoteChange::Node(Box::new(newer)));
+    follow(&device.mirror);
     assert_eq!(device.mirror.node(file).expect("the file is kept").mode, 0o777);
-    compare(&device.mirror, &device.kept);
+    compare(&device.mirror);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
 }
 
@@ -387,7 +385,7 @@ fn folders_moved_on_both_sides_have_one_parent_at_any_time() {
     let from = (ROOT, name("one"));
     let to = (two, name("there"));
     server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert_eq!(names(&device.mirror), ["/here", "/two"]);
     device.settle();
     assert_eq!(names(&server.catalog), ["/two", "/two/there"]);

@@ -2,10 +2,10 @@
 //! that is renamed is sent under its last name only.
 
 use super::device::{Device, head};
-use super::{ROOT, commit, follow, name, tree};
-use larder_core::{NodeId, NodeKind, Timestamp};
+use super::{ROOT, follow, name, tree};
+use larder_core::{NodeId, NodeKind, QueuedEntry, Timestamp};
 use larder_protocol::Refused;
-use larder_store::catalog::{Attrs, Location, Outbox, OutboxStep, QueuedEntry, Removal, Replace};
+use larder_store::catalog::{Attrs, Location, OutboxStep, Removal, Replace};
 use larder_store::{Catalog, Op};
 use larder_sync::{ConflictPolicy, ResolveOptions, RetryStage};
 use larder_testkit::Server;
@@ -21,7 +21,7 @@ fn device() -> (Arc<Server>, Device, NodeId) {
 }
 
 fn queued(device: &Device) -> Vec<OutboxStep> {
-    let entries: Vec<QueuedEntry> = device.mirror.queued(0, 100).expect("outbox is readable");
+    let entries: Vec<QueuedEntry> = device.mirror.store.queued(0, 100).expect("outbox is readable");
     entries.into_iter().flat_map(|entry| entry.steps).collect()
 }
 
@@ -122,7 +122,7 @@ fn files_removed_here_and_moved_there_follow_the_server() {
     device.remove(ROOT, "file").expect("the name is removed");
     let renamed = Op::Rename { from: spot("file"), to: spot("moved"), replace: Replace::Nothing };
     server.run(renamed).expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert_eq!(device.mirror.lookup(ROOT, &name("moved")).expect("node exists").head(), Some(&head(1)));
     device.settle();
     assert_eq!(device.mirror.lookup(ROOT, &name("moved")).expect("node exists").head(), Some(&head(1)));
@@ -226,10 +226,9 @@ fn reordered_changes_of_one_device_do_not_conflict() {
         .expect("an entry between the contents prevents coalescing");
     device.write(file, 3).expect("the file is written");
     let entries = device.mirror.take(0, 9).expect("the entry is claimed");
-    let keep = |ops| commit(&device.kept, ops).map(drop);
     let (why, news) = device
         .mirror
-        .push(&entries[2..], keep)
+        .push(&entries[2..])
         .expect("push succeeded")
         .refused
         .expect("the server refuses an entry");
@@ -274,7 +273,7 @@ fn deferred_entries_coalesce_while_others_are_sent() {
     let other = device.make(ROOT, "other", Some(9)).expect("file was created");
     let is_of_file = |entry: &QueuedEntry| entry.steps[0].touches().nodes == [file];
     let (kept, others): (Vec<QueuedEntry>, Vec<QueuedEntry>) =
-        device.mirror.queued(0, 100).expect("outbox is readable").into_iter().partition(is_of_file);
+        device.mirror.store.queued(0, 100).expect("outbox is readable").into_iter().partition(is_of_file);
     assert_eq!((kept.len(), others.is_empty()), (1, false));
     assert_eq!(device.mirror.claim(&others, &[kept[0].number]).expect("the entries are claimed"), others);
     device.write(file, 3).expect("the entries coalesce");
@@ -375,7 +374,7 @@ fn names_that_new_files_leave_show_files_of_the_server() {
     assert_eq!(tree(&device.mirror).len(), 1, "all names are known");
     device.make(ROOT, "part", Some(2)).expect("file was created");
     let theirs = server.make(ROOT, "part", NodeKind::File);
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     device.rename((ROOT, "part"), (ROOT, "whole")).expect("the file is renamed");
     assert_eq!(device.look(ROOT, "part"), theirs);
     device.settle();

@@ -39,7 +39,7 @@ fn files_below_purged_folders_return_to_their_path() {
             device.make(folders[levels - 1], "f", Some(1)).expect("file was created");
             server.remove(ROOT, "D");
             server.purge(forgotten);
-            follow(&device.mirror, &device.kept);
+            follow(&device.mirror);
             let before = server.asked();
             device.settle();
             assert!(server.asked() - before < REQUESTS, "{} requests", server.asked() - before);
@@ -123,7 +123,7 @@ fn lost_folder(server: &Arc<Server>) -> (Device, NodeId) {
     server
         .run(Op::Rename { from: (a, name("s")), to, replace: Replace::Nothing })
         .expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     (device, lost)
 }
 
@@ -158,10 +158,10 @@ fn files_in_a_cycle_of_folders_are_recovered_with_a_short_path() {
     let device = Device::new(&server);
     let [outer, inner] = folders(&server, &device, &["outer", "inner"])[..] else { panic!("two folders") };
     // The server has moved both, and the device knows only one of the moves.
-    let node = device.kept.node(outer).expect("node exists");
+    let node = device.mirror.local().node(outer).expect("node exists");
     let node = Node { parent: inner, version: node.version + 1, ..node };
     let node = Box::new(NodeWithXattrs::new(node, Vec::new()));
-    commit(&device.kept, vec![Op::Adopt { node, is_new: false }]).expect("the change is committed");
+    super::adopt(&device.mirror, larder_protocol::RemoteChange::Node(node));
     device.make(inner, "file", Some(1)).expect("file was created");
     server.remove(ROOT, "outer");
     server.purge(100);
@@ -203,7 +203,7 @@ fn conflict_records_without_paths_are_readable() {
     let note = format!(r#"{{"theirs":1,"ours":{file},"over":"Name","at":7}}"#);
     let table = larder_store::catalog::RawTable::Conflicts;
     let key = file.0.to_be_bytes().to_vec();
-    commit(&device.kept, vec![Op::SetRecord { table, key, value: Some(note.into_bytes()) }])
+    commit(&device.mirror, vec![Op::SetRecord { table, key, value: Some(note.into_bytes()) }])
         .expect("the change is committed");
     let noted = device.mirror.conflicts().expect("records are readable");
     let [conflict] = &noted[..] else { panic!("expected one conflict") };
@@ -319,12 +319,12 @@ fn undeleted_folders_show_their_current_entries() {
     let new = server.make(below, "new", NodeKind::File);
     server.remove(ROOT, "D");
     // The device learns of the new file only after that was deleted with its folders.
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     server.run(Op::Undelete { node: top, to: (ROOT, name("back")) }).expect("the folder is restored");
     server
         .run(Op::Unlink { parent: below, name: name("goes"), what: Unlink::File })
         .expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert_eq!(paths(&device.mirror), ["/back", "/back/s", "/back/s/new", "/back/s/stays"]);
     assert_eq!(device.look(below, "new"), new);
 }
@@ -348,14 +348,14 @@ fn folders_recreated_elsewhere_have_no_old_entries() {
         let [_, below] = folders(&server, &device, &["D", "s"])[..] else { panic!("expected two folders") };
         server.make(below, "old", NodeKind::File);
         assert_eq!(tree(&device.mirror).len(), 3);
-        follow(&device.mirror, &device.kept);
+        follow(&device.mirror);
         server.remove(ROOT, "D");
         if learns_of_the_end {
-            follow(&device.mirror, &device.kept);
+            follow(&device.mirror);
         }
         server.purge(100);
         make_again(&server, (ROOT, "again"), below, None);
-        follow(&device.mirror, &device.kept);
+        follow(&device.mirror);
         assert_eq!(paths(&device.mirror), ["/again"], "{learns_of_the_end}");
     }
 }
@@ -373,13 +373,13 @@ fn nodes_recreated_in_place_show_their_new_state() {
         }
     }
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     server.remove(ROOT, "D");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     server.purge(100);
     make_again(&server, (ROOT, "D"), top, None);
     make_again(&server, (top, "s"), below, None);
     make_again(&server, (below, "file"), file, Some(1));
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
 }

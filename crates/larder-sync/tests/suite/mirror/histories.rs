@@ -50,7 +50,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// the mirror shows, and that of the server.
 fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
     let server = Server::new();
-    let (mirror, kept) = mirror_of(&server);
+    let mirror = mirror_of(&server);
     let mut nodes = vec![ROOT];
     let label = |i: usize| name(&format!("n{i}"));
     for step in steps {
@@ -90,18 +90,18 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
                 server.run(Op::SetAttrs { node: node(id), attrs })
             }
             Step::Follow => {
-                follow(&mirror, &kept);
+                follow(&mirror);
                 Ok(())
             }
             Step::Compare => {
-                compare(&mirror, &kept);
+                compare(&mirror);
                 Ok(())
             }
             Step::Look { parent, name } => mirror.lookup(node(parent), &label(name)).map(drop),
             Step::List { parent, limit } => mirror.list(node(parent), None, limit).map(drop),
         };
     }
-    follow(&mirror, &kept);
+    follow(&mirror);
     // A file with several names is up to date once the folders of all of them are listed.
     tree(&mirror);
     let mut here = tree(&mirror);

@@ -64,7 +64,7 @@ fn linked_file(server: &Arc<Server>) -> (Device, NodeId, NodeId) {
     assert_eq!(tree(&device.mirror).len(), 2);
     let link = Op::Link { node: file, parent: folder, name: name("b") };
     server.run(link).expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert_eq!(device.look(folder, "b"), file);
     (device, folder, file)
 }
@@ -77,11 +77,11 @@ fn content_brings_a_file_back_that_had_two_names() {
         let (device, folder, file) = linked_file(&server);
         let mut names = removed.chars().map(String::from);
         names.by_ref().take(1).for_each(|text| server.remove(folder, &text));
-        follow(&device.mirror, &device.kept);
+        follow(&device.mirror);
         device.write(file, 1).expect("the file is written");
         names.for_each(|text| server.remove(folder, &text));
         server.remove(ROOT, "folder");
-        follow(&device.mirror, &device.kept);
+        follow(&device.mirror);
         device.settle();
         assert_eq!(device.look(folder, back), file, "{removed:?}");
         assert_eq!(server.catalog.node(file).expect("node exists").head(), Some(&head(1)));
@@ -96,7 +96,7 @@ fn a_removed_file_leaves_none_of_its_names() {
     let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
     device.run(Op::SetAttrs { node: file, attrs }).expect("the change is committed");
     ["b", "a"].into_iter().for_each(|text| server.remove(folder, text));
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     device.settle();
     device.make(folder, "a", Some(1)).expect("the name is free");
     device.remove(folder, "a").expect("the name is removed");
@@ -110,9 +110,9 @@ fn the_history_shows_the_last_of_several_names() {
     let (device, folder, file) = linked_file(&server);
     for text in ["b", "a"] {
         server.remove(folder, text);
-        follow(&device.mirror, &device.kept);
+        follow(&device.mirror);
     }
-    let deleted = device.kept.deleted(folder, None).expect("the history is readable");
+    let deleted = device.mirror.local().deleted(folder, None).expect("the history is readable");
     assert_eq!(deleted.iter().map(|gone| (gone.node, &gone.name)).collect::<Vec<_>>(), [(file, &name("a"))]);
 }
 
@@ -126,12 +126,12 @@ fn a_folder_stays_when_its_new_subfolders_go() {
     }
     // The server sends the top folder, which has no subfolders there.
     server.make(ROOT, "other", NodeKind::File);
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     for text in names {
         let gone = Op::Unlink { parent: ROOT, name: name(text), what: Unlink::Tree };
         device.run(gone).expect("the folder is removed");
     }
-    assert_eq!(device.kept.node(ROOT).expect("the node exists").nlink, 2);
+    assert_eq!(device.mirror.local().node(ROOT).expect("the node exists").nlink, 2);
     device.make(ROOT, "file", Some(1)).expect("the file is created");
     device.settle();
     assert_eq!(tree(&device.mirror), tree(&server.catalog));

@@ -3,7 +3,7 @@
 use super::device::{Device, head};
 use super::{ROOT, name, tree};
 use larder_core::{NodeContent, NodeKind};
-use larder_store::catalog::{NewNode, Outbox};
+use larder_store::catalog::NewNode;
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,7 @@ fn a_draft_in_a_merged_folder_keeps_its_name() {
     assert_eq!(names(&device.mirror), ["/folder", "/folder/draft"]);
     let draft = device.look(theirs, "draft");
     let marks =
-        |folder| device.mirror.queued_times(folder, Some(&name("draft"))).expect("marks are readable");
+        |folder| device.mirror.store.queued_times(folder, Some(&name("draft"))).expect("marks are readable");
     assert_eq!((marks(ours), marks(theirs)), (0, 1));
     device.write(draft, 1).expect("the file is published");
     device.settle();

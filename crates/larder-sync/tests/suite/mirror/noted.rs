@@ -48,7 +48,7 @@ fn records_of_ended_conflicts_make_space_for_new_ones() {
         let note = format!(r#"{{"theirs":{0},"ours":{0},"over":"Name","at":1}}"#, 1000 + number);
         Op::SetRecord { table: RawTable::Conflicts, key, value: Some(note.into_bytes()) }
     };
-    commit(&two.kept, (0..10_000).map(old).collect()).expect("the change is committed");
+    commit(&two.mirror, (0..10_000).map(old).collect()).expect("the change is committed");
     for (device, content) in [(&one, 1), (&two, 2)] {
         for text in ["a", "b"] {
             device.make(ROOT, text, Some(content)).expect("file was created");
@@ -57,7 +57,11 @@ fn records_of_ended_conflicts_make_space_for_new_ones() {
     }
     assert_eq!(two.mirror.conflicts().expect("records are readable").len(), 2);
     assert_eq!(
-        two.kept.records_page(RawTable::Conflicts, None, usize::MAX).expect("the records are readable").len(),
+        two.mirror
+            .local()
+            .records_page(RawTable::Conflicts, None, usize::MAX)
+            .expect("the records are readable")
+            .len(),
         2
     );
 }

@@ -11,12 +11,12 @@ use std::sync::Arc;
 fn outdated_listings_hide_no_new_entries() {
     let server = Server::new();
     server.make(ROOT, "before", NodeKind::File);
-    let (mirror, kept) = mirror_of(&server);
+    let mirror = mirror_of(&server);
     let mirror = Arc::new(mirror);
     let following = mirror.clone();
     *server.meanwhile.lock() = Some(Box::new(move |server: &Server| {
         server.make(ROOT, "after", NodeKind::File);
-        follow(&following, &kept);
+        follow(&following);
     }));
     assert_eq!(tree(&*mirror), tree(&server.catalog));
     assert!(tree(&*mirror).contains_key("/after"));
@@ -33,12 +33,12 @@ fn write(server: &Server, file: NodeId, content: u8) {
 fn files_written_during_their_first_listing_are_current() {
     let server = Server::new();
     let file = server.make(ROOT, "file", NodeKind::File);
-    let (mirror, kept) = mirror_of(&server);
+    let mirror = mirror_of(&server);
     let mirror = Arc::new(mirror);
     let following = mirror.clone();
     *server.meanwhile.lock() = Some(Box::new(move |server: &Server| {
         write(server, file, 1);
-        follow(&following, &kept);
+        follow(&following);
     }));
     assert_eq!(tree(&*mirror), tree(&server.catalog));
     assert_eq!(mirror.lookup(ROOT, &name("file")).expect("node exists").head(), Some(&head(1)));
@@ -51,7 +51,7 @@ fn outdated_listings_bring_back_no_old_content() {
     let other = server.make(ROOT, "other", NodeKind::Folder);
     let file = server.make(folder, "file", NodeKind::File);
     server.run(Op::Link { node: file, parent: other, name: name("link") }).expect("the change is committed");
-    let (mirror, kept) = mirror_of(&server);
+    let mirror = mirror_of(&server);
     for known in [ROOT, folder] {
         mirror.list(known, None, 9).expect("the folder is listed");
     }
@@ -59,14 +59,14 @@ fn outdated_listings_bring_back_no_old_content() {
     let following = mirror.clone();
     *server.meanwhile.lock() = Some(Box::new(move |server: &Server| {
         write(server, file, 1);
-        follow(&following, &kept);
+        follow(&following);
         server.remove(ROOT, "folder");
-        follow(&following, &kept);
+        follow(&following);
         // Everything below a folder that returns is marked as stale.
         server
             .run(Op::Undelete { node: folder, to: (ROOT, name("folder")) })
             .expect("the folder is restored");
-        follow(&following, &kept);
+        follow(&following);
     }));
     mirror.list(other, None, 9).expect("the folder is listed");
     assert_eq!(mirror.lookup(other, &name("link")).expect("node exists").head(), Some(&head(1)));

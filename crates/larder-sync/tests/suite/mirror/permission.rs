@@ -61,7 +61,7 @@ fn a_refusal_of_ids_alone_makes_no_mirror_read_only() {
     server.is_read_only.store(true, Ordering::Relaxed);
     // The refusal has another cause: the user may write, as the next requests show.
     permit_at(&server, 1);
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert!(!server.is_read_only.load(Ordering::Relaxed), "the device has looked for the cause");
     assert!(device.mirror.is_writable());
 

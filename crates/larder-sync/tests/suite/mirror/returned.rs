@@ -19,7 +19,7 @@ fn folders_return_without_the_names_that_were_purged() {
             server.make(folder, text, NodeKind::File);
         }
         for device in [&one, &two] {
-            follow(&device.mirror, &device.kept);
+            follow(&device.mirror);
             assert_eq!(tree(&device.mirror).len(), 4);
         }
         if moved {
@@ -33,7 +33,7 @@ fn folders_return_without_the_names_that_were_purged() {
             one.make(folder, &format!("new {number}"), Some(1)).expect("file was created");
         }
         one.settle();
-        follow(&two.mirror, &two.kept);
+        follow(&two.mirror);
         let there = tree(&server.catalog);
         assert_eq!(there.len(), 2 + made + 2_usize.saturating_sub(purged), "{:?}", there.keys());
         assert_eq!(tree(&two.mirror), there, "{purged} {moved}");
@@ -52,13 +52,13 @@ fn purged_names_are_not_found_in_folders_that_return() {
             // Neither lists the folder.
             assert_eq!(device.look(ROOT, "folder"), folder);
             assert_eq!(device.look(folder, "file"), file);
-            follow(&device.mirror, &device.kept);
+            follow(&device.mirror);
         }
         one.make(folder, "new", Some(1)).expect("file was created");
         server.remove(ROOT, "folder");
         server.purge(purged);
         one.settle();
-        follow(&two.mirror, &two.kept);
+        follow(&two.mirror);
         two.settle();
         for device in [&one, &two] {
             let missing = device.mirror.lookup(folder, &name("file")).expect_err("it was purged");
@@ -78,14 +78,14 @@ fn files_return_with_their_new_content_after_a_purge() {
         server.run(Op::SetAttrs { node: file, attrs }).expect("the change is committed");
     }
     for device in [&one, &two] {
-        follow(&device.mirror, &device.kept);
+        follow(&device.mirror);
         assert_eq!(device.look(ROOT, "file"), file);
     }
     one.write(file, 1).expect("the file is written");
     server.remove(ROOT, "file");
     server.purge(9);
     one.settle();
-    follow(&two.mirror, &two.kept);
+    follow(&two.mirror);
     assert_eq!(two.mirror.lookup(ROOT, &name("file")).expect("node exists").head(), Some(&head(1)));
     assert_eq!(tree(&two.mirror), tree(&server.catalog));
 }

@@ -7,7 +7,7 @@ use super::{ROOT, follow, name, tree};
 use larder_core::{ErrorKind, NodeContent, NodeId, NodeKind, Timestamp};
 use larder_protocol::Refused;
 use larder_store::catalog::{AHEAD_MAX_NS, Attrs, NewNode, Unlink, commit_of};
-use larder_store::{Catalog, CatalogChange, Commit, Durability, Op};
+use larder_store::{Catalog, Commit, Durability, Op};
 use larder_sync::{ResolveOptions, RetryStage};
 use larder_testkit::Server;
 use proptest::prelude::*;
@@ -67,12 +67,11 @@ fn own_changes_are_not_reported_back() {
     let (_, device, folder) = apart(1_000_000);
     let file = device.make(folder, "file", Some(1)).expect("file was created");
     device.write(file, 2).expect("the file is written");
-    let mut reported: Vec<CatalogChange> = Vec::new();
+    let before = device.mirror.now().expect("the feed has a position");
     let entries = device.mirror.take(0, 9).expect("outbox is readable");
-    let keep = |ops| super::commit(&device.kept, ops).map(|done| reported.extend(done.changes));
-    device.mirror.push(&entries, keep).expect("push succeeded");
-    reported.extend(follow(&device.mirror, &device.kept));
-    assert_eq!(reported, []);
+    device.mirror.push(&entries).expect("push succeeded");
+    follow(&device.mirror);
+    assert_eq!(device.mirror.changes(&before, 9).expect("the feed is readable").0, []);
 }
 
 /// Creates a draft, as a mount does when it begins to write a file.
@@ -95,12 +94,9 @@ fn folders_keep_their_times_while_drafts_are_written() {
         let entries = device.mirror.take(0, 9).expect("outbox is readable");
         // The next file is begun while the first one is being sent.
         begin(&device, folder, "three");
-        device
-            .mirror
-            .push(&entries, |ops| super::commit(&device.kept, ops).map(drop))
-            .expect("push succeeded");
+        device.mirror.push(&entries).expect("push succeeded");
         let before = device.mirror.node(folder).expect("node exists");
-        follow(&device.mirror, &device.kept);
+        follow(&device.mirror);
         let after = device.mirror.node(folder).expect("node exists");
         assert_eq!((after.mtime, after.ctime), (before.mtime, before.ctime), "{offset}");
         device.write(one, 3).expect("the file is published");
@@ -117,7 +113,7 @@ fn a_draft_changes_the_time_of_a_folder_after_other_clients() {
     let (server, device, folder) = apart(HOUR_NS);
     let draft = begin(&device, folder, "draft");
     server.make(folder, "other", NodeKind::File);
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     let seen = server.catalog.node(folder).expect("node exists");
     device.write(draft, 2).expect("the file is published");
     let before = times(&device.mirror);
@@ -183,7 +179,7 @@ fn servers_reject_times_days_ahead_but_devices_keep_them() {
     server
         .run(Op::SetAttrs { node: file, attrs: Attrs { mode: Some(0o600), ..Attrs::default() } })
         .expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     let now = |catalog: &dyn Catalog| catalog.node(file).expect("node exists").ctime;
     assert_eq!(now(&device.mirror), now(&server.catalog));
 }
@@ -230,7 +226,7 @@ fn recreated_folders_have_the_times_of_the_server() {
         .catalog
         .commit(Commit { at: first, op_id: None, expect: Vec::new(), ops, durability: Durability::Process })
         .expect("node was created");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     assert_eq!(times(&device.mirror)["/folder"], (first, first));
 }
 
@@ -238,13 +234,8 @@ fn recreated_folders_have_the_times_of_the_server() {
 /// device does after too many refusals.
 fn recover(device: &Device) {
     let entries = device.mirror.take(0, 1).expect("outbox is readable");
-    let keep = |ops| super::commit(&device.kept, ops).map(drop);
-    let (why, news) = device
-        .mirror
-        .push(&entries, keep)
-        .expect("push succeeded")
-        .refused
-        .expect("the server refuses an entry");
+    let (why, news) =
+        device.mirror.push(&entries).expect("push succeeded").refused.expect("the server refuses an entry");
     let Refused::Failed(why) = why else { panic!("this server has every chunk") };
     let how = ResolveOptions {
         label: "conflict",
@@ -258,7 +249,7 @@ fn recover(device: &Device) {
         .resolve(&entries[0], &why, &news, &how)
         .expect("the refusal is resolved")
         .expect("the change is recovered");
-    device.mirror.rewrite(ops, news, keep).expect("the entry is rewritten");
+    device.mirror.rewrite(ops, news).expect("the entry is rewritten");
 }
 
 #[test]
@@ -270,7 +261,7 @@ fn recovering_a_folder_changes_no_time_of_its_files() {
     server
         .run(Op::Unlink { parent: ROOT, name: name("folder"), what: Unlink::Tree })
         .expect("the change is committed");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     device.run(Op::Undelete { node: folder, to: (ROOT, name("folder")) }).expect("the folder is restored");
     server.make(ROOT, "folder", NodeKind::Folder);
     recover(&device);
@@ -278,7 +269,7 @@ fn recovering_a_folder_changes_no_time_of_its_files() {
     assert_eq!(now(&device.mirror), now(&server.catalog), "the file is in the recovery folder here");
     // The folder returns at the server before the device has sent its changes.
     server.run(Op::Undelete { node: folder, to: (ROOT, name("back")) }).expect("the folder is restored");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     device.settle();
     assert_eq!(device.look(folder, "file"), file);
     assert_eq!(times(&device.mirror), times(&server.catalog));
@@ -370,7 +361,7 @@ fn a_file_that_is_elsewhere_returns_without_a_trace() {
     let file = server.make(folder, "file", NodeKind::File);
     assert_eq!(device.look(folder, "file"), file);
     server.remove(folder, "file");
-    follow(&device.mirror, &device.kept);
+    follow(&device.mirror);
     // A program still has the file open and writes it, so this device restores it. The server has it back at
     // another place, and changes nothing.
     device.run(Op::Revive { node: file, to: (folder, name("file")) }).expect("the file is restored");

@@ -8,7 +8,6 @@ use super::{RANDOM, time};
 use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId, Result};
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings};
 use larder_protocol::{Cancel, Origin};
-use larder_store::catalog::Outbox;
 use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::MemoryChunks;
 use larder_store::{ChunkStore, KvCatalog};
@@ -41,7 +40,6 @@ pub struct Device {
     chunks: Arc<MemoryChunks>,
     faults: Faults,
     policy: ConflictPolicy,
-    actor: Actor,
     begun: Instant,
     /// When it may upload again.
     wakes_at: Duration,
@@ -72,7 +70,7 @@ impl Device {
         let clock = Clock::manual(time());
         let begun = Instant::now();
         let store = KvCatalog::open(disk.clone(), time(), (run as u32, 7)).expect("catalog opens");
-        let kept: Arc<dyn Outbox> = Arc::new(Faulty::new(store, faults.clone()));
+        let kept = Arc::new(Faulty::new(store, faults.clone()));
         let origin: Arc<dyn Origin> = way.clone();
         let mirror = Mirror::open(kept, origin.clone(), time, run).expect("mirror opens");
         let mirror = Arc::new(mirror);
@@ -84,11 +82,11 @@ impl Device {
         let recovered = Box::new(|_| "Recovered".into());
         let conflicts = ConflictSettings { label, recovered, policy };
         let actor = Actor::new(Door::Api, 0, 0, "larder");
-        let parts = SyncParts { drive: drive.clone(), mirror: mirror.clone(), origin, actor: actor.clone() };
+        let parts = SyncParts::new(drive.clone(), mirror.clone(), origin, actor);
         let steps = Uploader::new(parts, conflicts, begun);
         let wakes_at = Duration::ZERO;
         let user = User::new(way.clone(), mirror.clone(), drive.clone(), faults.clone());
-        Self { way, mirror, user, clock, drive, steps, disk, chunks, faults, policy, actor, begun, wakes_at }
+        Self { way, mirror, user, clock, drive, steps, disk, chunks, faults, policy, begun, wakes_at }
     }
 
     /// Kills the device, or cuts its power, and starts it again.
@@ -212,7 +210,7 @@ impl Device {
 
     /// Applies new changes of the server.
     pub fn follow(&self) -> Result<()> {
-        catch_up(&self.drive, &self.mirror, &self.actor, |_| ())
+        catch_up(&self.drive, &self.mirror, |_| ())
     }
 
     /// Returns the numbers of the contents, present and former, that the device has completely of these

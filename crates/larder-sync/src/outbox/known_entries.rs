@@ -1,0 +1,72 @@
+//! The part of a folder's contents that a mirror knows, stored as the folder's mark in the catalog.
+
+use super::keys;
+use larder_core::{Error, Name, NodeId, Result};
+use larder_store::catalog::{Op, RawTable};
+use larder_store::kv_catalog::Txn;
+
+const SOME_NAMES: &[u8] = b"n";
+const ALL_NAMES: &[u8] = b"a";
+const OUTDATED_NAMES: &[u8] = b"o";
+
+/// The known part of a folder's contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum KnownEntries {
+    /// Only names that were looked up one by one.
+    Nothing,
+    /// Every name up to this one.
+    UpTo(Name),
+    /// Every name.
+    All,
+    /// Every name, but the server may have changed one of them since. Counts only while it cannot be asked.
+    Outdated,
+}
+
+impl KnownEntries {
+    pub(crate) fn covers(&self, name: &Name) -> bool {
+        match self {
+            KnownEntries::Nothing | KnownEntries::Outdated => false,
+            KnownEntries::UpTo(last) => name <= last,
+            KnownEntries::All => true,
+        }
+    }
+
+    /// Returns the operation that stores this for `folder`.
+    pub(crate) fn record(&self, folder: NodeId) -> Op {
+        Op::SetRecord { table: RawTable::Mirror, key: keys::of_id(folder), value: Some(self.encode()) }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        match self {
+            KnownEntries::Nothing => SOME_NAMES.to_vec(),
+            KnownEntries::UpTo(last) => [b"u", last.as_bytes()].concat(),
+            KnownEntries::All => ALL_NAMES.to_vec(),
+            KnownEntries::Outdated => OUTDATED_NAMES.to_vec(),
+        }
+    }
+
+    pub(crate) fn decode(bytes: Option<&[u8]>) -> Result<Self> {
+        Ok(match bytes {
+            None | Some(SOME_NAMES) => KnownEntries::Nothing,
+            Some(ALL_NAMES) => KnownEntries::All,
+            Some(OUTDATED_NAMES) => KnownEntries::Outdated,
+            Some([b'u', name @ ..]) => KnownEntries::UpTo(Name::new(name)?),
+            Some(_) => return Err(Error::corrupt("invalid listing mark of a folder")),
+        })
+    }
+}
+
+/// Records that the server may have changed the names in a folder. Without the server, they still count as
+/// known.
+pub(super) fn outdate_names(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
+    match txn.record(RawTable::Mirror, &keys::of_id(folder))?.as_deref() {
+        Some(ALL_NAMES | OUTDATED_NAMES) => txn.apply(KnownEntries::Outdated.record(folder)),
+        Some(_) => txn.apply(KnownEntries::Nothing.record(folder)),
+        None => Ok(()),
+    }
+}
+
+/// Records that all names in a folder are known, because this device has just created it.
+pub(super) fn know_all_names(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
+    txn.apply(KnownEntries::All.record(folder))
+}
