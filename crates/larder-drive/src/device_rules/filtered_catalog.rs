@@ -11,9 +11,10 @@ use larder_core::{Error, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_policy::rules::FolderRules;
 use larder_store::Op;
 use larder_store::catalog::{
-    Arrival, Author, Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Deleted, DirEntry,
-    FormerName, KnownSize, Location, OldVersion, Outbox, PAGE, PastChangeVisitor, RawRecord, RawTable,
-    RecordCursor, RecordScan, RecordTable, Replace, Unlink, VersionedRecord,
+    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
+    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, KnownSize, Location, OldVersion,
+    Outbox, PAGE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, Replace,
+    Unlink, VersionedRecord,
 };
 use larder_store::locks::LockTable;
 use parking_lot::Mutex;
@@ -142,10 +143,26 @@ impl Catalog for FilteredCatalog {
         self.inner.commit(commit)
     }
 
+    larder_store::forward_catalog!(this => this.inner; node, names, xattr, xattrs, new_id, locks, outbox);
+}
+
+impl CatalogRecords for FilteredCatalog {
+    larder_store::forward_catalog!(this => this.inner; record, records_page, stored, stored_page);
+}
+
+impl CatalogHistory for FilteredCatalog {
     larder_store::forward_catalog!(this => this.inner;
-        node, names, xattr, xattrs, first_xattrs_from, record, records_page, stored, stored_page,
-        first_node_from, newest_ctime, new_id, was_given, versions_page, deleted_page, deleted_as,
-        all_deleted, author_at, next_lost_name, each_past_change, moved_away, arrivals, changes, now, stamps,
-        locks, outbox, counts, used_bytes, known_size
+        versions_page, deleted_page, deleted_as, all_deleted, author_at, next_lost_name, each_past_change,
+        moved_away, arrivals
+    );
+}
+
+impl CatalogFeed for FilteredCatalog {
+    larder_store::forward_catalog!(this => this.inner; changes, now, stamps);
+}
+
+impl CatalogOverview for FilteredCatalog {
+    larder_store::forward_catalog!(this => this.inner;
+        first_xattrs_from, first_node_from, newest_ctime, was_given, counts, used_bytes, known_size
     );
 }

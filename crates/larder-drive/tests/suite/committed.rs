@@ -8,7 +8,7 @@ use larder_drive::{
     Actor, Clock, CopyDepth, Destination, Door, Drive, DriveParts, DriveSettings, LockRequest, OpenFlags,
     RestorePoint, WriteTarget,
 };
-use larder_store::catalog::{Attrs, RawTable, Replace, Unlink};
+use larder_store::catalog::{Attrs, CatalogRecords, RawTable, Replace, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, Durability, Expect, KvCatalog, Op};
 use std::sync::Arc;

@@ -14,9 +14,9 @@ use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, OpId, Result, Times
 use larder_drive::{
     Actor, Clock, Door, Drive, DriveParts, DriveSettings, RestorePoint, Restored, WriteTarget,
 };
-use larder_store::catalog::Unlink;
+use larder_store::KvCatalog;
+use larder_store::catalog::{CatalogHistory, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
-use larder_store::{Catalog, KvCatalog};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -4,10 +4,10 @@ mod model;
 
 use larder_core::{ErrorKind, Name, NodeId, Timestamp};
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, Lock, LockRequest, WriteTarget};
-use larder_store::catalog::{RawTable, Unlink};
+use larder_store::KvCatalog;
+use larder_store::catalog::{CatalogRecords, RawTable, Unlink};
 use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
-use larder_store::{Catalog, KvCatalog};
 use proptest::prelude::*;
 use std::cell::Cell;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Entries of the change feed: the changes that a commit has made.
 
 use super::versioned_records::RecordTable;
-use larder_core::{Name, NodeId};
+use larder_core::{Cursor, Error, Name, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The result of a commit.
@@ -49,4 +49,26 @@ pub enum CatalogChange {
     },
     /// A lock on `node` was taken, or ended before its time.
     Lock(NodeId),
+}
+
+/// The change feed of a [`Catalog`](super::Catalog), and the stamps that are made from it.
+pub trait CatalogFeed {
+    /// Returns up to `limit` changes after `after`, and the cursor after the last of them.
+    ///
+    /// # Errors
+    /// `Conflict` if the feed no longer reaches back that far: start again from [`CatalogFeed::now`]
+    /// and a listing.
+    fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)>;
+
+    /// Returns the cursor after the newest change. It may be a later one each time, also without a change.
+    fn now(&self) -> Result<Cursor>;
+
+    /// Returns a stamp for each folder. Once anything below a folder has changed, it has a stamp that it
+    /// never had before. Without a change, it nearly always keeps its stamp. `at` is the present time.
+    ///
+    /// # Errors
+    /// `Unsupported` by the mirror of a device.
+    fn stamps(&self, _folders: &[NodeId], _at: Timestamp) -> Result<Vec<u64>> {
+        Err(Error::unsupported("only a server has stamps of folders"))
+    }
 }

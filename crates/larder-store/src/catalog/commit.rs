@@ -71,7 +71,7 @@ pub enum Expect {
         /// The version.
         version: Option<RecordVersion>,
     },
-    /// After the commit, [`Catalog::used_bytes`](super::Catalog::used_bytes) is at most this number, or not
+    /// After the commit, [`used_bytes`](super::CatalogOverview::used_bytes) is at most this number, or not
     /// more than before. `QuotaExceeded` otherwise.
     Fits(u64),
     /// No lock prevents this user from making the commit. `Locked` otherwise. Checked before all others.
@@ -130,7 +130,7 @@ impl NewNode {
 pub enum Op {
     /// Checks a precondition after the operations before it.
     Expect(Expect),
-    /// Records who makes the commit, for [`Catalog::author_at`](super::Catalog::author_at). Without it,
+    /// Records who makes the commit, for [`author_at`](super::CatalogHistory::author_at). Without it,
     /// the author is unknown.
     By(Box<Author>),
     /// Sets other times than that of the commit on nodes that the following operations change. The

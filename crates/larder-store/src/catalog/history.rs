@@ -1,6 +1,6 @@
 //! The records of a catalog's history: earlier versions, and names that nodes lost or got.
 
-use larder_core::{Name, Node, NodeId, Result, Timestamp};
+use larder_core::{Error, Location, Name, Node, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Who made a commit, with the names of that time. The author is unknown if both are `None`.
@@ -74,4 +74,75 @@ pub struct Arrival {
     pub at: Timestamp,
     /// The last version of the node before that. Recorded contents up to this version had ended by then.
     pub version: u64,
+}
+
+/// The history of a [`Catalog`](super::Catalog): old versions, deleted nodes, former names and authors.
+pub trait CatalogHistory {
+    /// Returns the previous versions of a file, oldest first, with those that were deleted for good.
+    fn versions(&self, node: NodeId) -> Result<Vec<OldVersion>> {
+        self.versions_page(node, None, usize::MAX)
+    }
+
+    /// Does the same for up to `limit` versions after the version `after`. A file may have millions; see also
+    /// [`versions`](super::versions).
+    fn versions_page(
+        &self,
+        node: NodeId,
+        after: Option<&OldVersion>,
+        limit: usize,
+    ) -> Result<Vec<OldVersion>>;
+
+    /// Returns all nodes that were deleted from a folder, by name, oldest first; with `name`, only nodes of
+    /// that name. There may be millions, which [`Self::deleted_page`] and [`Self::deleted_as`] return in
+    /// parts.
+    fn deleted(&self, parent: NodeId, name: Option<&Name>) -> Result<Vec<Deleted>> {
+        match name {
+            Some(name) => self.deleted_as(&(parent, name.clone()), None, usize::MAX),
+            None => self.deleted_page(parent, None, usize::MAX),
+        }
+    }
+
+    /// Returns up to `limit` deletions from a folder, by name, oldest first, after `after`.
+    fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
+
+    /// Returns up to `limit` deletions of a name, oldest first, after `after`.
+    fn deleted_as(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
+
+    /// Returns up to `limit` deletions from all folders after `after`, by folder, then by name, oldest first.
+    /// Names of files that had others are left out.
+    ///
+    /// # Errors
+    /// `Unsupported` by the mirror of a device.
+    fn all_deleted(&self, _after: Option<&Deleted>, _limit: usize) -> Result<Vec<Deleted>> {
+        Err(Error::unsupported("only the catalog of a server lists all deletions"))
+    }
+
+    /// Returns the first name after `after` that a node has lost in a folder, also if it got the name back.
+    ///
+    /// # Errors
+    /// `Unsupported` by the mirror of a device.
+    fn next_lost_name(&self, _folder: NodeId, _after: Option<&Name>) -> Result<Option<Name>> {
+        Err(Error::unsupported("only the catalog of a server lists lost names"))
+    }
+
+    /// Calls `visit` for each change since `since` that the history has, in no particular order.
+    ///
+    /// # Errors
+    /// Same as [`CatalogHistory::next_lost_name`]; errors of `visit`.
+    fn each_past_change(&self, _since: Timestamp, _visit: &mut PastChangeVisitor<'_>) -> Result<()> {
+        Err(Error::unsupported("only the catalog of a server lists past changes"))
+    }
+
+    /// Returns up to `limit` nodes that had a name and were moved away, oldest first, after `after`. Goes
+    /// back as far as the history, and not before the first program version that recorded this.
+    fn moved_away(&self, at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>>;
+
+    /// Returns when nodes got a name after their creation: up to `limit` times, oldest first, after `after`.
+    fn arrivals(&self, at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>>;
+
+    /// Returns who made the changes of this time, if that is known. Times are those of commits, and those
+    /// that commits gave to nodes. Goes back as far as the history, and at least a year.
+    fn author_at(&self, _time: Timestamp) -> Result<Author> {
+        Ok(Author::default())
+    }
 }

@@ -23,12 +23,13 @@ pub fn entries(catalog: &dyn Catalog, folder: NodeId) -> impl Iterator<Item = Re
 }
 
 /// Iterates over the previous versions of a file, oldest first. The errors are those of
-/// [`Catalog::versions_page`].
+/// [`versions_page`](super::CatalogHistory::versions_page).
 pub fn versions(catalog: &dyn Catalog, node: NodeId) -> impl Iterator<Item = Result<OldVersion>> {
     paged(move |last: Option<&OldVersion>| catalog.versions_page(node, last, PAGE))
 }
 
-/// Iterates over the records of a table, by key. The errors are those of [`Catalog::records_page`].
+/// Iterates over the records of a table, by key. The errors are those of
+/// [`records_page`](super::CatalogRecords::records_page).
 pub fn records(catalog: &dyn Catalog, table: RawTable) -> impl Iterator<Item = Result<RawRecord>> {
     paged(move |last: Option<&RawRecord>| {
         catalog.records_page(table, last.map(|(key, _)| key.as_slice()), PAGE)

@@ -1,7 +1,7 @@
 //! The size of a catalog, and its growth by operations.
 
 use super::Op;
-use larder_core::{NodeContent, NodeId};
+use larder_core::{Error, Location, NodeContent, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The size of a catalog.
@@ -25,7 +25,7 @@ impl std::iter::Sum for Counts {
 /// An upper bound of the size of a catalog's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KnownSize {
-    /// [`Catalog::used_bytes`](super::Catalog::used_bytes), with deleted files that were not counted yet. So
+    /// [`CatalogOverview::used_bytes`], with deleted files that were not counted yet. So
     /// it is never too small.
     pub used_bytes: u64,
     /// True if no deleted file is among them.
@@ -52,5 +52,51 @@ impl Op {
             Self::Undelete { node, .. } | Self::Revive { node, .. } => Some(*node),
             _ => None,
         }
+    }
+}
+
+/// What concerns a [`Catalog`](super::Catalog) as a whole: its size, and searches across all folders.
+pub trait CatalogOverview {
+    /// Returns the size of the catalog, without a scan.
+    fn counts(&self) -> Result<Counts>;
+
+    /// Returns [`Counts::allocated_bytes`] without the files that are deleted and only in the history. The
+    /// first call reads every node; a later one reads the folders that were deleted since, or every node
+    /// again if something was restored.
+    fn used_bytes(&self) -> Result<u64>;
+
+    /// Returns an upper bound of [`CatalogOverview::used_bytes`] without a scan.
+    fn known_size(&self) -> Result<KnownSize> {
+        Ok(KnownSize { used_bytes: self.counts()?.allocated_bytes, is_exact: false })
+    }
+
+    /// Returns up to `limit` names after `after`, sorted by folder and then in byte order. Names in deleted
+    /// folders and names of drafts are included.
+    ///
+    /// # Errors
+    /// `Unsupported` by the mirror of a device, and by a view that hides names.
+    fn all_names(&self, _after: Option<&Location>, _limit: usize) -> Result<Vec<Location>> {
+        Err(Error::unsupported("only the catalog of a server lists all names"))
+    }
+
+    /// Returns the lowest node id from `from` on, including deleted nodes that the history still holds.
+    fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>>;
+
+    /// Returns the lowest id from `from` on of a node that may have extended attributes.
+    fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
+        Ok(Some(from))
+    }
+
+    /// Returns the newest ctime of all nodes, including deleted ones that the history still holds.
+    /// Reads every node.
+    fn newest_ctime(&self) -> Result<Timestamp>;
+
+    /// Returns true if [`Catalog::new_id`] has returned this id, as far as the catalog remembers. Reserves
+    /// none.
+    ///
+    /// # Errors
+    /// `Unsupported` by the mirror of a device.
+    fn was_given(&self, _id: NodeId) -> Result<bool> {
+        Err(Error::unsupported("only the catalog of a server knows which ids it has assigned"))
     }
 }

@@ -1,6 +1,8 @@
 //! Tables of raw records, each used by one process or device. Records that concurrent requests change are
 //! versioned: [`RecordTable`](super::RecordTable).
 
+use super::{RecordCursor, RecordScan, RecordTable, VersionedRecord};
+use larder_core::Result;
 use serde::{Deserialize, Serialize};
 
 /// The longest value of a record, in bytes.
@@ -45,4 +47,27 @@ pub enum RawTable {
     Hashes = 14,
     /// The files and folders that users have marked as favourites, by the name of the user and the node.
     Favourites = 15,
+}
+
+/// The records of a [`Catalog`](super::Catalog): raw ones, and versioned ones.
+pub trait CatalogRecords {
+    /// Returns a record.
+    fn record(&self, table: RawTable, key: &[u8]) -> Result<Option<Vec<u8>>>;
+
+    /// Returns up to `limit` records of a table, by key, after the key `after`. See also
+    /// [`records`](super::records).
+    fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>>;
+
+    /// Returns a versioned record.
+    fn stored(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>>;
+
+    /// Returns up to `limit` records of a scan, at most [`RECORDS_PAGE_MAX`](super::RECORDS_PAGE_MAX), in the
+    /// order of the index. Each comes with its position, after which the next page begins. The scan has ended
+    /// if a page is empty. A record is listed once for each of its keys in the index.
+    fn stored_page(
+        &self,
+        scan: &RecordScan,
+        after: Option<&RecordCursor>,
+        limit: usize,
+    ) -> Result<Vec<(RecordCursor, VersionedRecord)>>;
 }

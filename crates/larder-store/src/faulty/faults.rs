@@ -20,7 +20,7 @@ pub enum StoreCall {
     /// The same, after it took effect: the caller gets an error although the commit succeeded.
     CommitAnswer,
     /// Calls of a catalog that read neither nodes nor records, such as
-    /// [`Catalog::now`](crate::Catalog::now).
+    /// [`now`](crate::catalog::CatalogFeed::now).
     State,
     /// Every other call of a catalog that can fail.
     Read,

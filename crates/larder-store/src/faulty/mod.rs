@@ -6,9 +6,9 @@ mod faults;
 pub use faults::{Faults, StoreCall};
 
 use crate::catalog::{
-    Arrival, Author, Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Deleted, DirEntry,
-    FormerName, KnownSize, Location, OldVersion, Op, Outbox, PastChangeVisitor, RawRecord, RawTable,
-    RecordCursor, RecordScan, RecordTable, VersionedRecord,
+    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
+    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, KnownSize, Location, OldVersion, Op,
+    Outbox, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord,
 };
 use crate::chunks::{ChunkStore, Lease, Put};
 use crate::kv::KeyValue;
@@ -109,10 +109,18 @@ impl<S: Catalog> Catalog for Faulty<S> {
         self.read()?.list(parent, after, limit).map(|page| self.counted(page))
     }
 
-    fn all_names(&self, after: Option<&Location>, limit: usize) -> Result<Vec<Location>> {
-        self.read()?.all_names(after, limit).map(|page| self.counted(page))
+    fn commit(&self, commit: Commit) -> Result<Committed> {
+        self.committing(|| self.inner.commit(commit))
     }
 
+    crate::forward_catalog!(this => this.read()?;
+        node, lookup, lookup_here, names, xattr, xattrs, prepare
+    );
+    crate::forward_catalog!(this => this.state()?; new_id);
+    crate::forward_catalog!(this => this.inner; locks, outbox);
+}
+
+impl<S: Catalog> CatalogRecords for Faulty<S> {
     fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>> {
         self.read()?.records_page(table, after, limit).map(|page| self.counted(page))
     }
@@ -126,17 +134,32 @@ impl<S: Catalog> Catalog for Faulty<S> {
         self.read()?.stored_page(scan, after, limit).map(|page| self.counted(page))
     }
 
-    fn commit(&self, commit: Commit) -> Result<Committed> {
-        self.committing(|| self.inner.commit(commit))
+    crate::forward_catalog!(this => this.read()?; record, stored);
+}
+
+impl<S: Catalog> CatalogHistory for Faulty<S> {
+    crate::forward_catalog!(this => this.read()?;
+        versions_page, deleted_page, deleted_as, all_deleted, author_at, next_lost_name, each_past_change,
+        moved_away, arrivals
+    );
+}
+
+impl<S: Catalog> CatalogFeed for Faulty<S> {
+    crate::forward_catalog!(this => this.read()?; changes, stamps);
+
+    crate::forward_catalog!(this => this.state()?; now);
+}
+
+impl<S: Catalog> CatalogOverview for Faulty<S> {
+    fn all_names(&self, after: Option<&Location>, limit: usize) -> Result<Vec<Location>> {
+        self.read()?.all_names(after, limit).map(|page| self.counted(page))
     }
 
     crate::forward_catalog!(this => this.read()?;
-        node, lookup, lookup_here, names, xattr, xattrs, record, stored, first_xattrs_from, first_node_from,
-        newest_ctime, prepare, versions_page, deleted_page, deleted_as, all_deleted, author_at,
-        next_lost_name, each_past_change, moved_away, arrivals, changes, stamps, used_bytes
+        first_xattrs_from, first_node_from, newest_ctime, used_bytes
     );
-    crate::forward_catalog!(this => this.state()?; new_id, was_given, now, counts, known_size);
-    crate::forward_catalog!(this => this.inner; locks, outbox);
+
+    crate::forward_catalog!(this => this.state()?; was_given, counts, known_size);
 }
 
 impl<S: Transactional> Transactional for Faulty<S> {

@@ -31,9 +31,10 @@ pub use transact::{ApplyOps, Transactional};
 pub use txn::{Txn, TxnHooks};
 
 use crate::catalog::{
-    Arrival, Author, Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Deleted, DirEntry,
-    Durability, FormerName, KnownSize, Location, OPS_MAX, OldVersion, PAGE, PastChangeVisitor, RawRecord,
-    RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord, paged,
+    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
+    Commit, Committed, Counts, Cursor, Deleted, DirEntry, Durability, FormerName, KnownSize, Location,
+    OPS_MAX, OldVersion, PAGE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable,
+    VersionedRecord, paged,
 };
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockTable;
@@ -255,12 +256,6 @@ impl Catalog for KvCatalog {
         listing::entries_after(self, parent, after, limit)
     }
 
-    fn all_names(&self, after: Option<&Location>, limit: usize) -> Result<Vec<Location>> {
-        let after = after.map(|(folder, name)| keys::entry(*folder, name));
-        let pairs = self.kv.scan(keys::ENTRIES, after.as_deref(), limit)?;
-        pairs.iter().map(|(key, _)| Ok((keys::decode_id(&key[1..9])?, keys::name_of(key)?))).collect()
-    }
-
     fn xattr(&self, node: NodeId, name: &[u8]) -> Result<Vec<u8>> {
         let missing = || ["attribute ", &String::from_utf8_lossy(name), " not found"].concat();
         self.kv.get(&keys::xattr(node, name))?.ok_or_else(|| Error::not_found(missing()))
@@ -271,11 +266,20 @@ impl Catalog for KvCatalog {
         Ok(keys.into_iter().map(|key| key[9..].to_vec()).collect())
     }
 
-    fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
-        let found = self.kv.keys(keys::XATTRS, Some(&keys::xattr(from, &[])), 1)?;
-        found.first().map(|key| keys::decode_id(&key[1..9])).transpose()
+    fn new_id(&self) -> Result<NodeId> {
+        Ok(NodeId(self.next_id.fetch_add(1, Ordering::Relaxed)))
     }
 
+    fn commit(&self, commit: Commit) -> Result<Committed> {
+        self.commit_with(commit, None, &mut |txn, ops| ops.into_iter().try_for_each(|op| txn.apply(op)))
+    }
+
+    fn locks(&self) -> &LockTable {
+        &self.locks
+    }
+}
+
+impl CatalogRecords for KvCatalog {
     fn record(&self, table: RawTable, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.kv.get(&keys::record(table, key))
     }
@@ -298,34 +302,9 @@ impl Catalog for KvCatalog {
     ) -> Result<Vec<(RecordCursor, VersionedRecord)>> {
         versioned_records::scan_records(&*self.kv, scan, after, limit)
     }
+}
 
-    fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>> {
-        let before = from.0.checked_sub(1).map(|id| keys::node(NodeId(id)));
-        let found = self.kv.scan(keys::NODES, before.as_deref(), 1)?;
-        found.first().map(|(key, _)| keys::decode_id(&key[1..])).transpose()
-    }
-
-    fn newest_ctime(&self) -> Result<Timestamp> {
-        let mut newest = Timestamp(i64::MIN);
-        self.each(keys::NODES, |_, value| {
-            newest = newest.max(keys::decode::<Node>(value)?.ctime);
-            Ok(true)
-        })?;
-        Ok(newest)
-    }
-
-    fn new_id(&self) -> Result<NodeId> {
-        Ok(NodeId(self.next_id.fetch_add(1, Ordering::Relaxed)))
-    }
-
-    fn was_given(&self, id: NodeId) -> Result<bool> {
-        Ok(id > NodeId::ROOT && id.0 < self.next_id.load(Ordering::Relaxed))
-    }
-
-    fn commit(&self, commit: Commit) -> Result<Committed> {
-        self.commit_with(commit, None, &mut |txn, ops| ops.into_iter().try_for_each(|op| txn.apply(op)))
-    }
-
+impl CatalogHistory for KvCatalog {
     fn versions_page(
         &self,
         node: NodeId,
@@ -381,23 +360,23 @@ impl Catalog for KvCatalog {
     fn author_at(&self, time: Timestamp) -> Result<Author> {
         authors::author_of(&*self.kv, time)
     }
+}
 
+impl CatalogFeed for KvCatalog {
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
         self.kv.changes(after, limit)
-    }
-
-    fn stamps(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
-        self.stamps_at(folders, at)
     }
 
     fn now(&self) -> Result<Cursor> {
         Ok(self.kv.now())
     }
 
-    fn locks(&self) -> &LockTable {
-        &self.locks
+    fn stamps(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
+        self.stamps_at(folders, at)
     }
+}
 
+impl CatalogOverview for KvCatalog {
     fn counts(&self) -> Result<Counts> {
         Ok(self.totals.lock().counts())
     }
@@ -408,6 +387,36 @@ impl Catalog for KvCatalog {
 
     fn known_size(&self) -> Result<KnownSize> {
         Ok(self.size_so_far())
+    }
+
+    fn all_names(&self, after: Option<&Location>, limit: usize) -> Result<Vec<Location>> {
+        let after = after.map(|(folder, name)| keys::entry(*folder, name));
+        let pairs = self.kv.scan(keys::ENTRIES, after.as_deref(), limit)?;
+        pairs.iter().map(|(key, _)| Ok((keys::decode_id(&key[1..9])?, keys::name_of(key)?))).collect()
+    }
+
+    fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>> {
+        let before = from.0.checked_sub(1).map(|id| keys::node(NodeId(id)));
+        let found = self.kv.scan(keys::NODES, before.as_deref(), 1)?;
+        found.first().map(|(key, _)| keys::decode_id(&key[1..])).transpose()
+    }
+
+    fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
+        let found = self.kv.keys(keys::XATTRS, Some(&keys::xattr(from, &[])), 1)?;
+        found.first().map(|key| keys::decode_id(&key[1..9])).transpose()
+    }
+
+    fn newest_ctime(&self) -> Result<Timestamp> {
+        let mut newest = Timestamp(i64::MIN);
+        self.each(keys::NODES, |_, value| {
+            newest = newest.max(keys::decode::<Node>(value)?.ctime);
+            Ok(true)
+        })?;
+        Ok(newest)
+    }
+
+    fn was_given(&self, id: NodeId) -> Result<bool> {
+        Ok(id > NodeId::ROOT && id.0 < self.next_id.load(Ordering::Relaxed))
     }
 }
 

@@ -6,7 +6,9 @@ mod chunks;
 mod listed_chunks;
 mod possession;
 
-use crate::catalog::{Catalog, Commit, Counts, Durability, Expect, HeldContent, Op, RawTable};
+use crate::catalog::{
+    Catalog, CatalogOverview, Commit, Counts, Durability, Expect, HeldContent, Op, RawTable,
+};
 use crate::chunks::{ChunkStore, Leases};
 use crate::held_cache::HeldCache;
 use crate::kv::{Kv, WriteBatch};

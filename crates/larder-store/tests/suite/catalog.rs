@@ -12,7 +12,7 @@ use larder_core::{
     ChunkId, ErrorKind, Extent, FILE_MAX_BYTES, Head, Name, NodeContent, NodeId, NodeKind, ProjectNumber,
     Timestamp, manifest,
 };
-use larder_store::catalog::{Counts, NewNode, Replace, Unlink};
+use larder_store::catalog::{CatalogHistory, CatalogOverview, Counts, NewNode, Replace, Unlink};
 use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, Commit, Committed, Durability, Expect, KvCatalog, Op};

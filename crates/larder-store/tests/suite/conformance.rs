@@ -1,7 +1,7 @@
 //! Runs the conformance suite with every backend.
 
 use larder_core::{ChunkId, Name, NodeContent, NodeId, NodeKind, ProjectNumber, Timestamp};
-use larder_store::catalog::{Counts, Cursor, NewNode};
+use larder_store::catalog::{CatalogFeed, CatalogOverview, Counts, Cursor, NewNode};
 use larder_store::kv::Kv;
 use larder_store::log::{LogKv, LogParts, LogSettings, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv};

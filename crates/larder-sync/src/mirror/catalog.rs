@@ -13,9 +13,9 @@ use larder_drive::Drive;
 use larder_protocol::{Origin, QuotaSpace, RemoteChange};
 use larder_store::catalog::record_keys::mirror::CURSOR;
 use larder_store::catalog::{
-    Arrival, Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName,
-    Location, OldVersion, Outbox, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable,
-    VersionedRecord,
+    Arrival, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords, Commit,
+    Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location, OldVersion, Outbox, RawRecord,
+    RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord,
 };
 use larder_store::kv_catalog::{Transactional, Txn};
 use larder_store::locks::LockTable;
@@ -321,9 +321,26 @@ impl Catalog for Mirror {
         Some(self)
     }
 
+    larder_store::forward_catalog!(this => this.local(); node, names, xattr, xattrs, locks);
+}
+
+impl CatalogRecords for Mirror {
+    larder_store::forward_catalog!(this => this.local(); record, records_page, stored, stored_page);
+}
+
+impl CatalogHistory for Mirror {
     larder_store::forward_catalog!(this => this.local();
-        node, names, xattr, xattrs, record, records_page, stored, stored_page, first_node_from, newest_ctime,
-        versions_page, deleted_page, deleted_as, moved_away, arrivals, changes, now, locks, counts, used_bytes
+        versions_page, deleted_page, deleted_as, moved_away, arrivals
+    );
+}
+
+impl CatalogFeed for Mirror {
+    larder_store::forward_catalog!(this => this.local(); changes, now);
+}
+
+impl CatalogOverview for Mirror {
+    larder_store::forward_catalog!(this => this.local();
+        first_node_from, newest_ctime, counts, used_bytes
     );
 }
 

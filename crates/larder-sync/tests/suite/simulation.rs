@@ -22,6 +22,7 @@ use device::Device;
 use disk::Disk;
 use larder_core::{Name, NodeId, Timestamp};
 use larder_store::Catalog;
+use larder_store::catalog::CatalogFeed;
 use larder_sync::ConflictPolicy;
 use larder_testkit::{Random, Server, number};
 use std::cell::{Cell, RefCell};

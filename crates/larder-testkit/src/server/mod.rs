@@ -11,7 +11,7 @@ use larder_protocol::{
     FETCHED_MAX, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, Refused, RemoteChange,
     RemoteProject, RulesRecord, WaitOutcome,
 };
-use larder_store::catalog::{Cursor, NewNode, OutboxEntry, OutboxStep, Unlink};
+use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};
 use parking_lot::Mutex;

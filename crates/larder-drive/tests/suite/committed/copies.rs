@@ -3,6 +3,7 @@
 use super::{Fixture, fixture, name, path};
 use larder_core::{Error, ErrorKind, NodeId, Result, Stop};
 use larder_drive::{CommitEvent, CopyDepth, Destination};
+use larder_store::catalog::{CatalogHistory, CatalogOverview};
 use larder_store::{Catalog, Expect};
 use parking_lot::Mutex;
 use std::cell::Cell;

@@ -3,7 +3,7 @@
 use super::{Fixture, path};
 use larder_core::{ErrorKind, Name, NodeId, OpId, Stop, Timestamp};
 use larder_drive::{Actor, Clock, CommitEvent, Door, Drive, DriveParts, DriveSettings, RestorePoint};
-use larder_store::catalog::{RawTable, Unlink};
+use larder_store::catalog::{CatalogRecords, RawTable, Unlink};
 use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, KvCatalog};

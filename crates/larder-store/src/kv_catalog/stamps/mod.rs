@@ -56,7 +56,7 @@ pub(super) struct Stamps {
 }
 
 impl KvCatalog {
-    /// Implements [`Catalog::stamps`].
+    /// Implements [`stamps`](crate::catalog::CatalogFeed::stamps).
     pub(super) fn stamps_at(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
         for _ in 0..STEPS_MAX {
             // Between two steps, another reader may go on, which needs the same changes.
@@ -222,7 +222,7 @@ impl KvCatalog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Commit, Durability, NewNode, Op, Replace};
+    use crate::catalog::{CatalogFeed, Commit, Durability, NewNode, Op, Replace};
     use crate::kv::Kv;
     use crate::memory::MemoryKv;
     use larder_core::{Error, Name, NodeContent, NodeKind};

@@ -2,7 +2,7 @@
 
 use super::{Fixture, ROOT, chain, create, head, name};
 use larder_core::{ErrorKind, NodeId, NodeKind, ProjectNumber, Result, Timestamp};
-use larder_store::catalog::{Replace, Unlink};
+use larder_store::catalog::{CatalogHistory, Replace, Unlink};
 use larder_store::kv::{KeyValue, Kv, WriteBatch};
 use larder_store::{Catalog, CatalogChange, Commit, Durability, Expect, KvCatalog, Op};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 
 use super::{Fixture, ROOT, create, head, name};
 use larder_core::{ErrorKind, NodeId, NodeKind, Result, Timestamp};
-use larder_store::catalog::{Replace, Unlink};
+use larder_store::catalog::{CatalogOverview, Replace, Unlink};
 use larder_store::kv::Kv;
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, Commit, Committed, Durability, Expect, KvCatalog, Op};

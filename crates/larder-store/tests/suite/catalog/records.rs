@@ -3,7 +3,7 @@
 use super::quota::InterruptedKv;
 use super::{Fixture, ROOT, create};
 use larder_core::{ErrorKind, NodeKind, ProjectNumber, Result, Timestamp};
-use larder_store::catalog::{NewRecord, RecordRange, RecordScan, RecordTable};
+use larder_store::catalog::{CatalogFeed, CatalogRecords, NewRecord, RecordRange, RecordScan, RecordTable};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};

@@ -2,7 +2,7 @@
 
 use super::{ROOT, create, name};
 use larder_core::{Error, ErrorKind, NodeId, NodeKind, Result, Timestamp};
-use larder_store::catalog::{Cursor, Unlink};
+use larder_store::catalog::{CatalogFeed, Cursor, Unlink};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};

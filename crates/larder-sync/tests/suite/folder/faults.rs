@@ -2,7 +2,8 @@
 
 use super::{REMOTE, devices, name, node, top};
 use larder_core::{Error, ErrorKind, Extent, Head, NodeId, NodeKind, OutboxStep, Timestamp};
-use larder_store::{Catalog, Op};
+use larder_store::Op;
+use larder_store::catalog::CatalogHistory;
 use larder_testkit::{Random, Request, Server};
 use std::os::unix::fs::MetadataExt;
 

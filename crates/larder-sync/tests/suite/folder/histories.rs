@@ -7,6 +7,7 @@
 
 use super::{Device, REMOTE, name, server, top};
 use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId};
+use larder_store::catalog::CatalogHistory;
 use larder_store::{Catalog, Op};
 use larder_sync::folder::TRASH;
 use larder_testkit::{Random, Request, Server, number};

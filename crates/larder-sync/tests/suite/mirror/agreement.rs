@@ -3,7 +3,7 @@
 use super::device::Device;
 use super::{ROOT, follow, name, tree};
 use larder_core::{Name, NodeId, Result};
-use larder_store::catalog::{Attrs, Replace, Unlink};
+use larder_store::catalog::{Attrs, CatalogHistory, Replace, Unlink};
 use larder_store::{Catalog, Op};
 use larder_sync::ConflictPolicy;
 use larder_testkit::Server;

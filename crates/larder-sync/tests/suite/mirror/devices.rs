@@ -3,7 +3,7 @@
 use super::device::{Device, head};
 use super::{ROOT, compare, follow, name, tree};
 use larder_core::{ErrorKind, Head, NodeContent, NodeKind};
-use larder_store::catalog::{Attrs, NewNode, Replace, Unlink, XattrMode};
+use larder_store::catalog::{Attrs, CatalogHistory, NewNode, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, Op};
 use larder_sync::ConflictPolicy;
 use larder_testkit::Server;

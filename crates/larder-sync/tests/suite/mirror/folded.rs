@@ -5,7 +5,7 @@ use super::device::{Device, head};
 use super::{ROOT, follow, name, tree};
 use larder_core::{NodeId, NodeKind, QueuedEntry, Timestamp};
 use larder_protocol::Refused;
-use larder_store::catalog::{Attrs, Location, OutboxStep, Removal, Replace};
+use larder_store::catalog::{Attrs, CatalogHistory, Location, OutboxStep, Removal, Replace};
 use larder_store::{Catalog, Op};
 use larder_sync::{ConflictPolicy, ResolveOptions, RetryStage};
 use larder_testkit::Server;

@@ -6,7 +6,7 @@ use super::device::{Device, head};
 use super::{ROOT, follow, name, tree};
 use larder_core::{ErrorKind, NodeContent, NodeId, NodeKind, Timestamp};
 use larder_protocol::Refused;
-use larder_store::catalog::{AHEAD_MAX_NS, Attrs, NewNode, Unlink, commit_of};
+use larder_store::catalog::{AHEAD_MAX_NS, Attrs, CatalogFeed, CatalogHistory, NewNode, Unlink, commit_of};
 use larder_store::{Catalog, Commit, Durability, Op};
 use larder_sync::{ResolveOptions, RetryStage};
 use larder_testkit::Server;
