@@ -143,7 +143,10 @@ impl Content {
         // It is specific to one user and soon outdated.
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if is_page {
-            response.headers_mut().extend(larder_pages::PageKind::Reference.headers());
+            // As a map, they replace the headers above.
+            response
+                .headers_mut()
+                .extend(http::HeaderMap::from_iter(larder_pages::PageKind::Reference.headers()));
         }
         response
     }
