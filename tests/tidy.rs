@@ -4,6 +4,7 @@
 //! The checks read only source text. rustfmt formats the code, so indentation shows where an item ends.
 
 mod tidy {
+    pub mod ceilings;
     pub mod habits;
     pub mod lines;
     pub mod messages;
@@ -228,6 +229,11 @@ fn merges_leave_no_conflicts() {
 fn statements_and_parameters_are_clear() {
     let all = sources(root(), &["crates", "tests", "examples"]);
     fail_on(all.iter().flat_map(tidy::habits::unclear).collect());
+}
+
+#[test]
+fn habits_that_hinder_reading_become_rarer() {
+    fail_on(tidy::ceilings::exceeded(&product()));
 }
 
 #[test]

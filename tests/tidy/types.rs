@@ -6,25 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The most files with `impl` blocks of one type.
 const FILES_MAX: usize = 8;
 
-/// The crates and types that have more such files, with their number. It may only fall.
-const CEILINGS: [(&str, &str, usize); 0] = [];
-
-/// Describes the types with too many files, and the ceilings that can be lower.
+/// Describes the types with too many files.
 pub fn too_wide(sources: &[Source]) -> Vec<String> {
-    let mut counts = files_by_type(sources);
-    let mut faults = Vec::new();
-    for (owner, name, ceiling) in CEILINGS {
-        let count = counts.remove(&(owner, name.to_owned())).unwrap_or_default();
-        if count > ceiling {
-            faults.push(format!("{owner}: `{name}` is extended by {count} files, at most {ceiling}"));
-        } else if count < ceiling {
-            faults.push(format!("{owner}: `{name}` is extended by {count} files: lower its ceiling"));
-        }
-    }
-    for ((owner, name), count) in counts.into_iter().filter(|(_, count)| *count > FILES_MAX) {
-        faults.push(format!("{owner}: `{name}` is extended by {count} files, at most {FILES_MAX}"));
-    }
-    faults
+    let wide = files_by_type(sources).into_iter().filter(|(_, count)| *count > FILES_MAX);
+    wide.map(|((owner, name), count)| {
+        format!("{owner}: `{name}` is extended by {count} files, at most {FILES_MAX}")
+    })
+    .collect()
 }
 
 /// Counts the files with `impl` blocks, by crate and type. Implementations of traits count, too.
