@@ -152,17 +152,17 @@ impl SupervisedMount {
             let is_dead = procfs::is_dead(self.server);
             if poll(&mut events, Some(&CHECK_INTERVAL)) == Ok(0) {
                 if is_dead {
+                    // Without a switch, only an unmount can end the connection.
+                    if Switch::open(self.minor).is_none() {
+                        self.unmount();
+                    }
                     break true;
                 }
                 continue;
             }
             match rustix::net::recv(socket, &mut message[..], rustix::net::RecvFlags::DONTWAIT) {
                 Ok((len, _)) if message[..len] == *END => break false,
-                Ok((len, _)) if message[..len] == *UNMOUNT => {
-                    for place in self.places() {
-                        let _ = crate::unmount(&place);
-                    }
-                }
+                Ok((len, _)) if message[..len] == *UNMOUNT => self.unmount(),
                 Ok((1.., _)) | Err(Errno::INTR | Errno::AGAIN) => {}
                 Ok(_) | Err(_) => break true,
             }
@@ -170,6 +170,12 @@ impl SupervisedMount {
         // It has no effect on a connection that has ended.
         let _ = rustix::io::write(switch, b"1");
         has_died
+    }
+
+    fn unmount(&self) {
+        for place in self.places() {
+            let _ = crate::unmount(&place);
+        }
     }
 
     /// Returns the mount points that no other mount covers.
