@@ -276,7 +276,9 @@ impl PushTask {
                 }
                 StepOutcome::Failed(error, wait) => {
                     self.note(&error);
-                    self.wait_for_change(wait);
+                    // From now on, however long the attempt took. New entries do not shorten it.
+                    let mut state = self.state.lock();
+                    self.wakeup.wait_while_for(&mut state, |state| !state.ended && !state.hurries, wait);
                 }
             }
         }
