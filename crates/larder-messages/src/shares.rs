@@ -30,7 +30,7 @@ impl ShareKind {
 }
 
 /// A share link.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct Share {
     /// 16 hexadecimal digits.
     pub id: String,

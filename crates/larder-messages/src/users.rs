@@ -40,6 +40,7 @@ pub struct User {
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::server_role)]
     pub server_role: ServerRole,
+    #[serde(default, deserialize_with = "words::known_role")]
     #[schema(schema_with = words::role_or_null)]
     pub role: Option<Role>,
     /// The e-mail address.
