@@ -93,8 +93,7 @@ impl Scheduler {
             Phase::Transferring { job, are_pages, .. } => (self.planner.progress(job, now), are_pages),
             _ => (None, false),
         };
-        let is_held =
-            self.requested.switches.is_fetching_paused() || self.network_mode != NetworkMode::Online;
+        let is_held = self.holds_fetches() || self.network_mode == NetworkMode::Offline;
         let state = match file.phase {
             Phase::Ended(state, _) => state,
             _ if is_held || file.phase == Phase::Paused => TransferState::Paused,

@@ -86,12 +86,19 @@ impl Scheduler {
         self.settings.pause_holds_readers && self.requested.is_held(of)
     }
 
+    /// Returns true if there is a reason for all to wait that no reader needs. [`Self::hold_fetches`] must
+    /// follow a change of it.
+    pub(super) fn holds_fetches(&self) -> bool {
+        self.requested.switches.is_fetching_paused() || self.network_mode == NetworkMode::Metered
+    }
+
     /// Pauses all fetches if the user or a metered network requires it, and resumes them otherwise.
     pub(super) fn hold_fetches(&mut self, now: Tick) {
-        let is_held =
-            self.requested.switches.is_fetching_paused() || self.network_mode == NetworkMode::Metered;
         let all = TransferScope::All;
-        self.dispatch(now, if is_held { PlannerEvent::Pause(all) } else { PlannerEvent::Resume(all) });
+        self.dispatch(
+            now,
+            if self.holds_fetches() { PlannerEvent::Pause(all) } else { PlannerEvent::Resume(all) },
+        );
     }
 
     /// Passes the planner any event but a request for chunks.
