@@ -265,9 +265,6 @@ pub(super) fn read_extent(
 }
 
 /// Returns the part of a content that begins at `offset`, at most 1 MiB. Returns `None` at the end.
-///
-/// # Errors
-/// Same as [`ContentHasher::step`].
 pub(super) fn next_part(
     trail: &mut ManifestCursor,
     offset: u64,

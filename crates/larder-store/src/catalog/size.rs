@@ -91,8 +91,8 @@ pub trait CatalogOverview {
     /// Reads every node.
     fn newest_ctime(&self) -> Result<Timestamp>;
 
-    /// Returns true if [`Catalog::new_id`] has returned this id, as far as the catalog remembers. Reserves
-    /// none.
+    /// Returns true if [`new_id`](super::Catalog::new_id) has returned this id, as far as the catalog
+    /// remembers. Reserves none.
     ///
     /// # Errors
     /// `Unsupported` by the mirror of a device.

@@ -1,5 +1,5 @@
 //! Tables of raw records, each used by one process or device. Records that concurrent requests change are
-//! versioned: [`RecordTable`](super::RecordTable).
+//! versioned: [`RecordTable`].
 
 use super::{RecordCursor, RecordScan, RecordTable, VersionedRecord};
 use larder_core::Result;
