@@ -1127,6 +1127,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/projects/{project}/locks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Ends the locks of all users that prevent changes to a path. An admin must be a member.
+         * @description Owners of the project, and admins.
+         */
+        delete: operations["delete_api_projects_project_locks"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/projects/{project}/locks/{path}": {
         parameters: {
             query?: never;
@@ -2877,6 +2897,23 @@ export interface components {
             lease: string;
             /** @description The schedule, with the result of the run before this one. */
             schedule: components["schemas"]["ScheduleEntry"];
+        };
+        /** @description A lock that was ended. */
+        EndedLock: {
+            /** @description The file or folder that it was on. */
+            path: string;
+            /**
+             * Format: date-time
+             * @description When it would have ended by itself.
+             */
+            until: string;
+            /** @description The user who held it. */
+            user: string;
+        };
+        /** @description The locks that were ended. */
+        EndedLocks: {
+            /** @description The first 2,000 or so, and fewer if their paths are long. */
+            locks: components["schemas"]["EndedLock"][];
         };
         /** @description What has the paths of a request. */
         EntriesFound: {
@@ -7089,6 +7126,40 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_projects_project_locks: {
+        parameters: {
+            query?: {
+                /** @description The file or folder; without it, the whole project. */
+                path?: string;
+            };
+            header?: never;
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["EndedLocks"];
+                };
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
             default: {
