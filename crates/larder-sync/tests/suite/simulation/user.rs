@@ -36,8 +36,8 @@ pub struct User {
     /// A file that an earlier action opened in the mount for writing.
     open: Arc<Mutex<Option<OpenFile>>>,
     faults: Faults,
-    /// The number of the content that the present action replaces in the open file. The user may not see it,
-    /// because the server has removed its folder.
+    /// The number of the content that the present action replaces. The user may not see it, because the
+    /// server has removed its folder.
     replaced: Arc<Mutex<Option<u64>>>,
     /// The folder of an earlier action. A process may still work in it although it was removed since.
     former: Arc<Mutex<NodeId>>,
@@ -318,7 +318,12 @@ impl User {
         let what = dice.below(15);
         let folder = if a.0.is_folder() { a.0.id } else { ROOT };
         match (what, a.1, b.1) {
-            (0..5, ..) => return Ok(Some((number, self.write(folder, to, number)?))),
+            (0..5, ..) => {
+                let old = self.mirror.local().lookup(folder, &to);
+                let id = self.write(folder, to, number)?;
+                *self.replaced.lock() = old.ok().filter(|old| old.id == id).map(|old| old.mtime.0 as u64);
+                return Ok(Some((number, id)));
+            }
             (5, ..) => drop(self.drive.make_folder(&self.actor, folder, to, 0o755)?),
             (6, Some((parent, name)), _) => {
                 let what = if a.0.is_folder() { Unlink::EmptyFolder } else { Unlink::File };
