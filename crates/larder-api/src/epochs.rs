@@ -21,13 +21,12 @@
 //! sealed form. Otherwise, the members of a project could see how much is written in all others.
 
 use crate::ProjectAccess;
-use larder_core::{Error, ErrorKind, Result, hex};
+use larder_core::{Error, ErrorKind, Result, Sealer, hex};
 use larder_drive::{Actor, Door, Drive};
 use larder_protocol::cursor_text;
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{Cursor, RawTable};
 use larder_store::{Durability, Op};
-use larder_team::Sealer;
 use serde::{Deserialize, Serialize};
 
 /// The most epochs stored. A device with an older cursor reconciles once.

@@ -8,10 +8,9 @@
 //! Requests and answers may contain passwords. Answers are encrypted, and requests are hashed, with keys that
 //! are derived from the client's Idempotency-Key, which is not stored.
 
-use crate::cursor::Sealer;
 use crate::records::{Precondition, RecordChanges, Records, Stored, Versioned};
 use crate::{DAY_NS, ServiceParts, retry};
-use larder_core::{Error, OpId, Result, Timestamp};
+use larder_core::{Error, OpId, Result, Sealer, Timestamp};
 use larder_drive::{Drive, KeyedLock, KeyedLocks};
 use larder_store::Durability;
 use larder_store::catalog::RecordTable;

@@ -21,7 +21,6 @@ mod accounts;
 mod audit;
 mod cache;
 mod callers;
-mod cursor;
 mod drives;
 mod holders;
 mod idempotency;
@@ -33,6 +32,7 @@ mod projects;
 mod records;
 mod removal;
 mod schedules;
+mod seal_key;
 mod shares;
 mod sweeps;
 mod tokens;
@@ -44,7 +44,6 @@ pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, per
 pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD};
 pub use audit::{AuditFilter, AuditLog};
 pub use callers::{AccountStamp, Caller, Callers, OPERATOR, PRESENCE, Proof, SERVER, STRANGER};
-pub use cursor::Sealer;
 pub use drives::Drives;
 pub use holders::{ChunksOfFile, HolderConnection, Holders, ListedHolder};
 pub use idempotency::{FirstAnswer, MultiStepRequest, RepeatableRequest, Repeats, RequestName, StepIds};
@@ -74,10 +73,10 @@ pub use uploads::{
     NewUpload, NumberedPiece, PieceWriter, Pieces, UploadDestination, UploadSettings, UploadStatus, Uploads,
 };
 
-use cursor::SealKey;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::{Clock, Drive, retry_on_conflict};
 use larder_store::ProjectStore;
+use seal_key::SealKey;
 use std::sync::Arc;
 
 const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
@@ -329,7 +328,7 @@ impl Team {
     /// # Errors
     /// `Corrupt` for a damaged key; errors of the catalog, except for a full disk: then the key is new after
     /// the next start.
-    pub fn sealer(&self) -> Result<&Sealer> {
+    pub fn sealer(&self) -> Result<&larder_core::Sealer> {
         self.seal_key.sealer()
     }
 

@@ -3,3 +3,4 @@
 pub mod hex;
 pub mod name_text;
 pub mod percent;
+pub(crate) mod sealer;

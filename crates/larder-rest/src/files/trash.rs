@@ -10,11 +10,11 @@ use crate::create::once;
 use crate::reply::{Outcome, Reply};
 use crate::values::author::change_author;
 use larder_api::{Failure, Query};
-use larder_core::{DrivePath, Error, Name, NodeId, Result, Timestamp};
+use larder_core::{DrivePath, Error, Name, NodeId, Result, Sealer, Timestamp};
 use larder_drive::{DeletedEntry, Drive, Restored};
 use larder_messages::{DeletedFile, FileType, RestoredFile, time};
 use larder_store::catalog::{Author, Deleted, RecordCursor};
-use larder_team::{ProjectAction, ProjectHandle, RecordPage, Sealer, Team};
+use larder_team::{ProjectAction, ProjectHandle, RecordPage, Team};
 
 /// Describes a deletion without `id` and `items`, which only a server knows.
 fn deleted_file(path: &DrivePath, entry: &DeletedEntry, by: Author) -> DeletedFile {

@@ -5,8 +5,8 @@
 use crate::ServiceParts;
 use crate::accounts::Accounts;
 use crate::callers::Callers;
-use crate::cursor::SealKey;
 use crate::records::Records;
+use crate::seal_key::SealKey;
 use larder_drive::Clock;
 use links::LogInLinks;
 use std::sync::Arc;

@@ -16,12 +16,12 @@ pub use opened::OpenShare;
 
 use crate::access::{Access, ProjectAction, permit};
 use crate::callers::{Caller, Callers, TokenUses};
-use crate::cursor::SealKey;
 use crate::drives::Drives;
 use crate::records::{
     AuditEvent, LinkVisits, Member, Precondition, Prepared, REMOVED_AT_ONCE, RecordChanges, Records,
     ShareKind, ShareLink, Stored, Token, UnknownFields, Versioned, of_project, unknown_project,
 };
+use crate::seal_key::SealKey;
 use crate::{ServiceParts, passwords, retry};
 use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks};

@@ -1,17 +1,9 @@
-//! Authenticated encryption of opaque cursors, and of other values that clients only send back. A value is
-//! valid only in the context for which it was sealed.
+//! Authenticated encryption of values that pass through other hands, such as cursors that clients only send
+//! back. A value is valid only in the context for which it was sealed.
 
-use crate::records::Records;
-use crate::{TeamParts, retry};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305};
-use larder_core::{Error, Result};
-use larder_drive::Clock;
-use larder_store::catalog::RawTable;
-use larder_store::catalog::record_keys::settings;
-use larder_store::{Commit, Durability, Expect, Op};
-use std::sync::{Arc, OnceLock};
 
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
@@ -28,7 +20,11 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    pub(crate) fn new(key: &[u8; KEY_BYTES]) -> Self {
+    /// The number of bytes that [`Sealer::seal_bytes`] adds: the nonce and the tag.
+    pub const ADDED_BYTES: usize = NONCE_BYTES + TAG_BYTES;
+
+    /// Creates a sealer with a secret key.
+    pub fn new(key: &[u8; KEY_BYTES]) -> Self {
         let derive = |what: &str| blake3::derive_key(what, key);
         Self {
             cipher: XChaCha20Poly1305::new(&derive("larder 2026 sealed values").into()),
@@ -36,7 +32,7 @@ impl Sealer {
         }
     }
 
-    /// Seals `plain` for `context`, which names the user and the request.
+    /// Seals `plain` for `context`, such as the user and the request.
     pub fn seal(&self, context: &str, plain: &[u8]) -> String {
         URL_SAFE_NO_PAD.encode(self.seal_bytes(context, plain))
     }
@@ -50,7 +46,7 @@ impl Sealer {
         hasher.update(plain);
         let hash = hasher.finalize();
         let nonce: &[u8; NONCE_BYTES] = hash.as_bytes().first_chunk().expect("a hash is longer than a nonce");
-        let mut sealed = Vec::with_capacity(NONCE_BYTES + plain.len() + TAG_BYTES);
+        let mut sealed = Vec::with_capacity(plain.len() + Self::ADDED_BYTES);
         sealed.extend_from_slice(nonce);
         sealed.extend_from_slice(plain);
         let body = &mut sealed[NONCE_BYTES..];
@@ -75,57 +71,6 @@ impl Sealer {
         sealed.truncate(sealed.len() - TAG_BYTES);
         sealed.drain(..NONCE_BYTES);
         Some(sealed)
-    }
-}
-
-/// The key with which a server seals values. It is read or generated when it is first needed.
-pub(crate) struct SealKey {
-    records: Records,
-    clock: Clock,
-    random: fn(&mut [u8]),
-    sealer: OnceLock<Sealer>,
-}
-
-impl SealKey {
-    pub(crate) fn new(parts: &TeamParts, records: &Records) -> Arc<Self> {
-        Arc::new(Self {
-            records: records.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
-            sealer: OnceLock::default(),
-        })
-    }
-
-    /// Returns the sealer: see [`crate::Team::sealer`].
-    pub(crate) fn sealer(&self) -> Result<&Sealer> {
-        if let Some(sealer) = self.sealer.get() {
-            return Ok(sealer);
-        }
-        let key = retry(|| self.seal_key())?;
-        Ok(self.sealer.get_or_init(|| Sealer::new(&key)))
-    }
-
-    fn seal_key(&self) -> Result<[u8; KEY_BYTES]> {
-        let catalog = self.records.catalog();
-        let table = RawTable::Settings;
-        if let Some(stored) = catalog.record(table, settings::SEAL_KEY)? {
-            return stored.try_into().map_err(|_| Error::corrupt("damaged key for cursors"));
-        }
-        let mut key = [0; KEY_BYTES];
-        (self.random)(&mut key);
-        let name = settings::SEAL_KEY.to_vec();
-        let commit = Commit {
-            at: self.clock.now(),
-            op_id: None,
-            expect: vec![Expect::Record(table, name.clone(), None)],
-            ops: vec![Op::SetRecord { table, key: name, value: Some(key.to_vec()) }],
-            durability: Durability::Power,
-        };
-        match catalog.commit(commit) {
-            // Lists must work on a full disk, too.
-            Err(error) if !error.kind().is_full() => Err(error),
-            _ => Ok(key),
-        }
     }
 }
 
