@@ -13,6 +13,7 @@ mod history;
 mod progress;
 mod projects;
 mod report;
+mod rooms;
 mod schedules;
 mod shares;
 pub mod time;
@@ -23,7 +24,7 @@ mod users;
 pub mod words;
 
 pub use {
-    files::*, history::*, progress::*, projects::*, report::*, schedules::*, shares::*, tokens::*,
+    files::*, history::*, progress::*, projects::*, report::*, rooms::*, schedules::*, shares::*, tokens::*,
     transfers::*, uploads::*, users::*,
 };
 
