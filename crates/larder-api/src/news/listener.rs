@@ -132,9 +132,8 @@ impl Listener {
         self.caller.token().map(|device| device.id.as_str())
     }
 
-    /// Returns the interval of heartbeats.
-    pub fn heartbeat(&self) -> Duration {
-        self.project.api.settings().heartbeat
+    pub(super) fn project(&self) -> &Arc<ProjectAccess> {
+        &self.project
     }
 
     /// Returns the next event, or `None` at the end of the stream. One without any field is a heartbeat.

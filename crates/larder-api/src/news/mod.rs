@@ -1,17 +1,19 @@
 //! Wakes the open streams of a project when it changes, and counts them. Each API decides what they send.
 //!
-//! `listener` decides when a stream has something to do, and `socket` runs it as a WebSocket. `devices` knows
-//! which devices are online, and asks them for reports. The progress of transfers is in no feed: `transfers`
-//! passes it on.
+//! `listener` decides when a stream has something to do, and `session` runs it over a `socket`. `devices`
+//! knows which devices are online, and asks them for reports. The progress of transfers is in no feed:
+//! `transfers` passes it on.
 
 mod devices;
 mod listener;
+mod session;
 mod socket;
 mod transfers;
 
 pub use devices::OnlineDevices;
 pub use listener::{Listener, Occasion, ResumePoint, ahead};
-pub use socket::{End, EventSocket, EventSource, Upgrade, UpgradedConnection};
+pub use session::EventSource;
+pub use socket::{CONTROL_MAX_BYTES, End, Received, Socket, Upgrade};
 pub use transfers::{TransferFeed, TransferNotice};
 
 use crate::{Api, Failure};

@@ -1,20 +1,19 @@
-//! Streams news over a WebSocket, or the events of a project. Source: RFC 6455.
+//! The one kind of WebSocket that the server has: its handshake, its heartbeat and its end. What is said over
+//! it is the business of others. Source: RFC 6455.
 
-use super::listener::{Listener, Occasion};
-use super::transfers::{TransferFeed, TransferNotice};
 use crate::failure::Failure;
-use crate::{Body, answer};
+use crate::{Api, Body, answer};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Version, header, request};
-use hyper::upgrade::OnUpgrade;
+use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use larder_core::ErrorKind;
-use std::convert::Infallible;
-use std::pin::pin;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -22,8 +21,10 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tracing::Instrument;
 
-/// The longest message from a client, in bytes. Only control frames are accepted, which have at most 125.
-const MESSAGE_MAX_BYTES: usize = 1024;
+/// The longest message from a client that only listens, in bytes. Its control frames have at most 125.
+pub const CONTROL_MAX_BYTES: usize = 1024;
+/// The most bytes that are read from a connection at once.
+const READ_MAX_BYTES: usize = 128 << 10;
 /// The number of heartbeat intervals after which a silent client counts as gone.
 const SILENT_BEATS: u32 = 3;
 /// The only version. Source: RFC 6455 § 4.1.
@@ -63,31 +64,25 @@ impl Upgrade {
         Ok(Some(Self { on: on.clone(), accept }))
     }
 
-    /// Returns the response that upgrades the connection, and starts a task that sends the news of `source`
-    /// whenever `listener` has some. With `transfers`, it also sends their events.
-    pub fn answer(
+    /// Returns the response that upgrades the connection, and starts a task that passes the socket to `serve`.
+    /// A longer message from the client than `message_max_bytes` ends it.
+    pub fn open<F>(
         self,
-        listener: Listener,
-        source: impl EventSource,
-        transfers: Option<TransferFeed>,
-    ) -> Response<Body> {
-        self.open(move |connection| async move {
-            let socket = EventSocket::new(connection, listener.heartbeat()).await;
-            let mut session = Session { socket, listener, source, transfers };
-            let Err(end) = session.send_events().await;
-            session.socket.close(end).await;
-        })
-    }
-
-    /// Returns the response that upgrades the connection, and starts a task that passes it to `serve`.
-    pub fn open<F>(self, serve: impl FnOnce(UpgradedConnection) -> F + Send + 'static) -> Response<Body>
+        api: &Api,
+        message_max_bytes: usize,
+        serve: impl FnOnce(Socket) -> F + Send + 'static,
+    ) -> Response<Body>
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let on = self.on;
+        let heartbeat = api.settings().heartbeat;
+        let ended = api.streams().ended();
         let session = async move {
             match on.await {
-                Ok(connection) => serve(TokioIo::new(connection)).await,
+                Ok(connection) => {
+                    serve(Socket::new(connection, message_max_bytes, heartbeat, ended).await).await;
+                }
                 Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
             }
         };
@@ -107,9 +102,6 @@ fn holds(headers: &HeaderMap, name: header::HeaderName, wanted: &str) -> bool {
     values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(wanted))
 }
 
-/// A connection after its upgrade.
-pub type UpgradedConnection = TokioIo<hyper::upgrade::Upgraded>;
-
 /// The reason for the end of a session.
 pub enum End {
     /// The client is gone.
@@ -118,24 +110,46 @@ pub enum End {
     Close(CloseCode),
 }
 
-/// A WebSocket that sends events, while its client only shows that it is there.
-pub struct EventSocket {
-    stream: WebSocketStream<UpgradedConnection>,
-    /// The longest silence of the client.
-    patience: Duration,
-    received_at: Instant,
+/// What [`Socket::receive`] has waited for.
+pub enum Received {
+    /// A heartbeat was sent. It is the time to check whether the client still has access.
+    Beat,
+    /// The client has sent text.
+    Text(String),
+    /// The client has sent bytes.
+    Binary(Bytes),
 }
 
-impl EventSocket {
-    /// Takes a connection whose client gets a ping after each `heartbeat`.
-    pub async fn new(connection: UpgradedConnection, heartbeat: Duration) -> Self {
+/// An open WebSocket. It sends heartbeats while its owner waits in [`Socket::receive`], so the time in which
+/// the owner is busy does not count as silence of the client.
+pub struct Socket {
+    stream: WebSocketStream<TokioIo<Upgraded>>,
+    heartbeat: Duration,
+    /// The time of the next heartbeat.
+    beat_at: Instant,
+    /// The number of heartbeats since the client was last heard.
+    silent_beats: u32,
+    /// True once the server stops.
+    ended: watch::Receiver<bool>,
+}
+
+impl Socket {
+    async fn new(
+        connection: Upgraded,
+        message_max_bytes: usize,
+        heartbeat: Duration,
+        ended: watch::Receiver<bool>,
+    ) -> Self {
         let config = WebSocketConfig::default()
-            .max_message_size(Some(MESSAGE_MAX_BYTES))
-            .max_frame_size(Some(MESSAGE_MAX_BYTES))
-            .read_buffer_size(MESSAGE_MAX_BYTES)
+            .max_message_size(Some(message_max_bytes))
+            .max_frame_size(Some(message_max_bytes))
+            .read_buffer_size(message_max_bytes.min(READ_MAX_BYTES))
             .write_buffer_size(0);
-        let stream = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
-        Self { stream, patience: heartbeat * SILENT_BEATS, received_at: Instant::now() }
+        let connection = TokioIo::new(connection);
+        let mut stream = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
+        // The client learns at once that frames reach it. If this fails, so does the next call.
+        let _ = stream.send(Message::Ping(Bytes::new())).await;
+        Self { stream, heartbeat, beat_at: Instant::now() + heartbeat, silent_beats: 0, ended }
     }
 
     /// Sends a message. Returns the end of the session if the connection failed.
@@ -143,29 +157,41 @@ impl EventSocket {
         self.stream.send(message).await.map_err(|_| End::Gone)
     }
 
-    /// Sends a heartbeat.
-    pub async fn ping(&mut self) -> Result<(), End> {
-        self.send(Message::Ping(Default::default())).await
-    }
-
-    /// Waits until the client shows that it is there. Returns the end of the session if it does not.
+    /// Waits for a message or a heartbeat. Returns the end of the session if the client has left, if it was
+    /// silent for three heartbeats, or if the server stops.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
-    pub async fn listen(&mut self) -> Result<(), End> {
-        match timeout_at(self.received_at + self.patience, self.stream.next()).await {
-            Ok(Some(Ok(Message::Ping(_) | Message::Pong(_)))) => {
-                self.received_at = Instant::now();
-                Ok(())
+    /// Dropping the future loses no message.
+    pub async fn receive(&mut self) -> Result<Received, End> {
+        loop {
+            let message = tokio::select! {
+                _ = self.ended.wait_for(|ended| *ended) => return Err(End::Close(CloseCode::Away)),
+                () = sleep_until(self.beat_at) => break,
+                message = self.stream.next() => message,
+            };
+            self.silent_beats = 0;
+            match message {
+                Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+                Some(Ok(Message::Text(text))) => return Ok(Received::Text(text.as_str().to_owned())),
+                Some(Ok(Message::Binary(bytes))) => return Ok(Received::Binary(bytes)),
+                _ => return Err(End::Gone),
             }
-            Ok(Some(Ok(Message::Text(_) | Message::Binary(_)))) => Err(End::Close(CloseCode::Unsupported)),
-            _ => Err(End::Gone),
         }
+        self.beat_at = Instant::now() + self.heartbeat;
+        self.silent_beats += 1;
+        if self.silent_beats >= SILENT_BEATS {
+            return Err(End::Gone);
+        }
+        self.send(Message::Ping(Bytes::new())).await.map(|()| Received::Beat)
     }
 
-    /// Notes that nothing was read from the client since `began`. This time does not count as silence.
-    pub fn was_busy(&mut self, began: Instant) {
-        self.received_at += began.elapsed();
+    /// Waits for a heartbeat, like [`Socket::receive`], if the client has nothing to say. A message ends the
+    /// session.
+    pub async fn beat(&mut self) -> Result<(), End> {
+        match self.receive().await? {
+            Received::Beat => Ok(()),
+            Received::Text(_) | Received::Binary(_) => Err(End::Close(CloseCode::Unsupported)),
+        }
     }
 
     /// Ends the session.
@@ -175,64 +201,5 @@ impl EventSocket {
             // If the client does not receive the frame, it still sees the connection close.
             let _ = self.stream.close(Some(frame)).await;
         }
-    }
-}
-
-/// What a WebSocket sends: news for a device, or the events of a project.
-pub trait EventSource: Send + 'static {
-    /// Sends what is new, after `listener` has seen a commit.
-    fn send_news(
-        &mut self,
-        listener: &mut Listener,
-        socket: &mut EventSocket,
-    ) -> impl Future<Output = Result<(), End>> + Send;
-
-    /// Returns the message for an event of a transfer.
-    fn transfer_message(&self, notice: &TransferNotice) -> Result<String, End>;
-}
-
-/// The WebSocket of a device, or of a program that follows a project.
-struct Session<S> {
-    socket: EventSocket,
-    listener: Listener,
-    source: S,
-    transfers: Option<TransferFeed>,
-}
-
-impl<S: EventSource> Session<S> {
-    async fn send_events(&mut self) -> Result<Infallible, End> {
-        // The client learns at once that frames reach it.
-        self.socket.ping().await?;
-        loop {
-            let occasion = {
-                // Created outside of the inner loop, so that frequent events of transfers do not restart it.
-                let mut occasion = pin!(self.listener.wait());
-                loop {
-                    tokio::select! {
-                        occasion = &mut occasion => break occasion,
-                        notice = TransferFeed::next_of(&mut self.transfers) => {
-                            let text = self.source.transfer_message(&notice)?;
-                            self.socket.send(Message::text(text)).await?;
-                        }
-                        received = self.socket.listen() => received?,
-                    }
-                }
-            };
-            let began = Instant::now();
-            match occasion.map_err(|error| self.listener.failed(&error))? {
-                Some(Occasion::Beat) => self.socket.ping().await?,
-                Some(Occasion::Commit) => self.source.send_news(&mut self.listener, &mut self.socket).await?,
-                None => return Err(End::Close(CloseCode::Away)),
-            }
-            self.socket.was_busy(began);
-        }
-    }
-}
-
-impl Listener {
-    /// Logs the error that ends a WebSocket, and returns that end.
-    pub fn failed(&self, error: &larder_core::Error) -> End {
-        tracing::warn!(device = self.device_id(), %error, "news stream failed");
-        End::Close(CloseCode::Error)
     }
 }

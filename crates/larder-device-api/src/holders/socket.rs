@@ -4,23 +4,17 @@
 //! trusted: the drive verifies each chunk against the hash that names it.
 
 use crate::Service;
-use futures_util::{SinkExt, StreamExt};
 use http::{Response, request};
-use larder_api::news::{StreamSlot, Upgrade, UpgradedConnection, needs_socket};
+use larder_api::news::{End, Received, Socket, StreamSlot, Upgrade, needs_socket};
 use larder_api::{Body, Failure};
-use larder_core::Result;
+use larder_core::Error;
 use larder_protocol::{ChunkCall, ChunkReply, HOLDER_MESSAGE_MAX_BYTES, WireHolderState};
 use larder_team::{Caller, HolderConnection};
+use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::{Instant, interval};
-use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
-
-/// The number of heartbeat intervals after which a silent device counts as gone.
-const SILENT_BEATS: u32 = 3;
 
 /// The connection of a device.
 struct Session {
@@ -43,82 +37,46 @@ pub(crate) async fn open(
     let upgrade = Upgrade::asked(head)?.ok_or_else(needs_socket)?;
     let slot = service.api.take_slot(&caller)?;
     let (holder, calls) = service.team().holders().connect(&caller, service.number)?;
-    let session = Session { service, holder, calls, _slot: slot };
-    Ok(upgrade.open(|connection| session.run(connection)))
+    let session = Session { service: service.clone(), holder, calls, _slot: slot };
+    Ok(upgrade.open(&service.api, HOLDER_MESSAGE_MAX_BYTES, |socket| session.run(socket)))
 }
 
 impl Session {
-    async fn run(mut self, connection: UpgradedConnection) {
-        let config = WebSocketConfig::default()
-            .max_message_size(Some(HOLDER_MESSAGE_MAX_BYTES))
-            .max_frame_size(Some(HOLDER_MESSAGE_MAX_BYTES));
-        let mut socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
+    async fn run(mut self, mut socket: Socket) {
         update_transfers(&self.service, self.holder.device());
-        let code = self.serve(&mut socket).await;
+        let Err(end) = self.serve(&mut socket).await;
         let Self { service, holder, .. } = self;
         let device = holder.device().to_owned();
         // From now on, the device counts as gone.
         drop(holder);
         update_transfers(&service, &device);
-        if let Some(code) = code {
-            let frame = CloseFrame { code, reason: "".into() };
-            // If the device does not receive the frame, it still sees the connection close.
-            let _ = socket.close(Some(frame)).await;
-        }
+        socket.close(end).await;
     }
 
-    /// Passes messages on in both directions. Returns the code with which the server closes the connection,
-    /// or `None` if the device is gone.
-    async fn serve(&mut self, socket: &mut WebSocketStream<UpgradedConnection>) -> Option<CloseCode> {
-        let heartbeat = self.service.api.settings().heartbeat;
-        let mut beats = interval(heartbeat);
-        let mut received_at = Instant::now();
-        let mut ended = self.service.api.streams().ended();
-        let mut ended = std::pin::pin!(async move { drop(ended.wait_for(|ended| *ended).await) });
+    /// Passes messages on in both directions.
+    async fn serve(&mut self, socket: &mut Socket) -> Result<Infallible, End> {
         loop {
-            let message = tokio::select! {
-                () = &mut ended => return Some(CloseCode::Away),
-                call = self.calls.recv() => match call {
-                    Some(call) => Message::binary(call.encode()),
-                    None => return Some(CloseCode::Away),
-                },
-                _ = beats.tick() => {
-                    if self.service.lane.check_account().is_err() {
-                        return Some(CloseCode::Policy);
-                    }
-                    if received_at.elapsed() > heartbeat * SILENT_BEATS {
-                        return None;
-                    }
-                    Message::Ping(Default::default())
+            tokio::select! {
+                call = self.calls.recv() => {
+                    let call = call.ok_or(End::Close(CloseCode::Away))?;
+                    socket.send(Message::binary(call.encode())).await?;
                 }
-                message = socket.next() => {
-                    let message = message?.ok()?;
-                    if let Err(error) = self.take(message).await {
-                        tracing::warn!(%error, "connection closed: invalid message");
-                        return Some(CloseCode::Invalid);
-                    }
-                    // After the wait for memory, which is not the fault of the device.
-                    received_at = Instant::now();
-                    continue;
-                }
-            };
-            socket.send(message).await.ok()?;
+                received = socket.receive() => self.take(received?).await?,
+            }
         }
     }
 
-    /// Takes a message of the device.
-    ///
-    /// # Errors
-    /// `Invalid` and `Corrupt` for a message that violates the protocol.
-    async fn take(&self, message: Message) -> Result<()> {
-        match message {
-            Message::Binary(bytes) => {
-                let reply = ChunkReply::decode(bytes)?;
+    /// Takes a message of the device. Ends the session if it violates the protocol.
+    async fn take(&self, received: Received) -> Result<(), End> {
+        match received {
+            Received::Beat => self.service.lane.check_account().map_err(|_| End::Close(CloseCode::Policy)),
+            Received::Binary(bytes) => {
+                let reply = ChunkReply::decode(bytes).map_err(invalid_message)?;
                 // Until there is memory for it, nothing more is read.
                 let slot = self.holder.slot().await;
-                self.holder.receive(reply, slot)
+                self.holder.receive(reply, slot).map_err(invalid_message)
             }
-            Message::Text(text) => {
+            Received::Text(text) => {
                 // An unknown state is from a later version.
                 let state: WireHolderState = serde_json::from_str(&text).unwrap_or_default();
                 if self.holder.set_state(state) {
@@ -126,9 +84,13 @@ impl Session {
                 }
                 Ok(())
             }
-            _ => Ok(()),
         }
     }
+}
+
+fn invalid_message(error: Error) -> End {
+    tracing::warn!(%error, "connection closed: invalid message");
+    End::Close(CloseCode::Invalid)
 }
 
 /// Updates the transfers that wait for a device: it has come or left, or was paused or resumed.

@@ -6,7 +6,7 @@ mod events;
 use crate::Service;
 use http::{Response, request};
 use larder_api::news::{
-    End, EventSocket, EventSource, Listener, ResumePoint, TransferFeed, TransferNotice, Upgrade, ahead,
+    End, EventSource, Listener, ResumePoint, Socket, TransferFeed, TransferNotice, Upgrade, ahead,
 };
 use larder_api::{Body, Failure, Query};
 use larder_core::{ErrorKind, Result};
@@ -49,7 +49,7 @@ pub(crate) async fn open(
         Listener::new(service.project.clone(), caller, ResumePoint { cursor: sent, rules }, slot.into());
     let listener = listener.asking();
     Ok(match upgrade {
-        Some(upgrade) => upgrade.answer(listener, DeviceNews, transfers),
+        Some(upgrade) => listener.serve(upgrade, DeviceNews, transfers),
         None => events::answer(listener),
     })
 }
@@ -58,7 +58,7 @@ pub(crate) async fn open(
 struct DeviceNews;
 
 impl EventSource for DeviceNews {
-    async fn send_news(&mut self, listener: &mut Listener, socket: &mut EventSocket) -> Result<(), End> {
+    async fn send_news(&mut self, listener: &mut Listener, socket: &mut Socket) -> Result<(), End> {
         let Some(event) = listener.news().await.map_err(|error| listener.failed(&error))? else {
             return Ok(());
         };

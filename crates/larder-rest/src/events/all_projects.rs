@@ -5,7 +5,7 @@ use super::feed::{EventFeed, EventReader};
 use crate::Rest;
 use http::{Response, request};
 use larder_api::news::{
-    End, EventSocket, Listener, Occasion, ResumePoint, StreamSlot, Upgrade, UpgradedConnection, needs_socket,
+    CONTROL_MAX_BYTES, End, Listener, Occasion, ResumePoint, Socket, StreamSlot, Upgrade, needs_socket,
 };
 use larder_api::{Body, Failure};
 use larder_core::{Error, ProjectNumber, Role};
@@ -15,7 +15,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tracing::Instrument;
@@ -42,7 +41,6 @@ pub(crate) async fn follow_all(
     let (sender, messages) = mpsc::channel(WAITING_MAX);
     let mut all = AllProjects {
         access: api.team().records().access_changes(),
-        ended: api.streams().ended(),
         rest: rest.clone(),
         caller,
         lane: lane.clone(),
@@ -53,7 +51,7 @@ pub(crate) async fn follow_all(
     };
     // Before the answer: what happens after it must not be missed.
     all.update().await?;
-    Ok(upgrade.open(move |connection| all.run(connection, messages)))
+    Ok(upgrade.open(api, CONTROL_MAX_BYTES, move |socket| all.run(socket, messages)))
 }
 
 /// A WebSocket, and the projects whose events it sends.
@@ -63,7 +61,6 @@ struct AllProjects {
     lane: Lane,
     /// Notified when callers may have lost or got access.
     access: watch::Receiver<()>,
-    ended: watch::Receiver<bool>,
     slot: Arc<StreamSlot>,
     sender: mpsc::Sender<String>,
     tasks: JoinSet<()>,
@@ -118,49 +115,34 @@ impl AllProjects {
         Ok(has_changed)
     }
 
-    async fn run(mut self, connection: UpgradedConnection, messages: mpsc::Receiver<String>) {
-        let mut socket = EventSocket::new(connection, self.rest.0.api.settings().heartbeat).await;
+    async fn run(mut self, mut socket: Socket, messages: mpsc::Receiver<String>) {
         let Err(end) = self.send_events(&mut socket, messages).await;
         socket.close(end).await;
     }
 
     async fn send_events(
         &mut self,
-        socket: &mut EventSocket,
+        socket: &mut Socket,
         mut messages: mpsc::Receiver<String>,
     ) -> Result<Infallible, End> {
-        let mut beat = Instant::now();
         loop {
-            let woken = tokio::select! {
+            tokio::select! {
                 biased;
-                _ = self.ended.wait_for(|ended| *ended) => return Err(End::Close(CloseCode::Away)),
                 // Cannot fail: the team has the sender.
-                _ = self.access.changed() => Wakeup::Access,
-                () = sleep_until(beat) => Wakeup::Beat,
-                // Cannot end: `self` has a sender.
-                Some(text) = messages.recv() => Wakeup::Message(text),
-                received = socket.listen() => {
-                    received?;
-                    continue;
-                }
-            };
-            let began = Instant::now();
-            match woken {
-                Wakeup::Message(text) => socket.send(Message::text(text)).await?,
-                Wakeup::Access => self.renew(socket).await?,
-                Wakeup::Beat => {
-                    // Credentials can also expire.
+                _ = self.access.changed() => self.renew(socket).await?,
+                // Credentials can also expire.
+                beat = socket.beat() => {
+                    beat?;
                     self.renew(socket).await?;
-                    socket.ping().await?;
-                    beat = Instant::now() + self.rest.0.api.settings().heartbeat;
                 }
+                // Cannot end: `self` has a sender.
+                Some(text) = messages.recv() => socket.send(Message::text(text)).await?,
             }
-            socket.was_busy(began);
         }
     }
 
     /// Follows other projects if the caller's access has changed, and notifies the client.
-    async fn renew(&mut self, socket: &mut EventSocket) -> Result<(), End> {
+    async fn renew(&mut self, socket: &mut Socket) -> Result<(), End> {
         let team = self.rest.0.api.team().clone();
         let caller = self.caller.clone();
         let updated = match self.lane.call(move || team.callers().confirm(&caller)).await {
@@ -177,12 +159,6 @@ impl AllProjects {
             }
         }
     }
-}
-
-enum Wakeup {
-    Access,
-    Beat,
-    Message(String),
 }
 
 /// Sends the events of a project, until the caller loses access.

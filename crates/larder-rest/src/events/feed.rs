@@ -7,7 +7,7 @@ use crate::Rest;
 use crate::values::entry::FileDescriber;
 use http::StatusCode;
 use larder_api::Failure;
-use larder_api::news::{End, EventSocket, EventSource, Listener, TransferNotice};
+use larder_api::news::{End, EventSource, Listener, Socket, TransferNotice};
 use larder_api::{ProjectAccess, rules};
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::Drive;
@@ -248,7 +248,7 @@ impl EventFeed {
 
 impl EventSource for EventFeed {
     /// Sends all new events of the project. The session ends if the user has lost access.
-    async fn send_news(&mut self, listener: &mut Listener, socket: &mut EventSocket) -> Result<(), End> {
+    async fn send_news(&mut self, listener: &mut Listener, socket: &mut Socket) -> Result<(), End> {
         loop {
             let page = self.next().await.map_err(ended)?;
             if !page.is_empty() {

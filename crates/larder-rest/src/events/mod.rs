@@ -30,5 +30,5 @@ pub(crate) fn follow(
     let transfers = TransferFeed::of_project(&project, &caller);
     // The feed has a position of its own.
     let listener = Listener::new(project, caller, ResumePoint::default(), slot.into());
-    Ok(upgrade.answer(listener, feed, Some(transfers)))
+    Ok(listener.serve(upgrade, feed, Some(transfers)))
 }
