@@ -64,7 +64,7 @@ impl Upgrade {
         Ok(Some(Self { on: on.clone(), accept }))
     }
 
-    /// Returns the response that upgrades the connection, and starts a task that passes the socket to `serve`.
+    /// Returns the response that upgrades the connection, and starts a task that calls `serve`.
     /// A longer message from the client than `message_max_bytes` ends it.
     pub fn open<F>(
         self,
@@ -127,7 +127,7 @@ pub struct Socket {
     heartbeat: Duration,
     /// The time of the next heartbeat.
     beat_at: Instant,
-    /// The number of heartbeats since the client was last heard.
+    /// The number of heartbeats since the last frame of the client.
     silent_beats: u32,
     /// True once the server stops.
     ended: watch::Receiver<bool>,
