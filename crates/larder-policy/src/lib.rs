@@ -13,6 +13,7 @@ pub mod folder_sync;
 mod invalid_input;
 pub mod known_time;
 pub mod network_mode;
+pub mod peers;
 pub mod plan;
 pub mod push;
 pub mod rate;

@@ -3,6 +3,7 @@
 mod folder_sync;
 mod hostile;
 mod pauses;
+mod peers;
 mod planner;
 mod push;
 mod rules;

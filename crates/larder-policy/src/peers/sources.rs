@@ -1,0 +1,239 @@
+//! Chooses, for one reader, which chunks are asked of which neighbour, and which of the server.
+//!
+//! The planner keeps several calls in flight. Each call asks one source at a time for a *part* of its chunks,
+//! and takes the source that will be done first, by measured speed and by the parts that it has already. So
+//! several sources send at once, each as much as it can, and a call needs no thread but its own.
+//!
+//! A neighbour is never trusted: it has a time limit for its part, and what it has not delivered goes to the
+//! next source. The server is asked for whatever no neighbour has.
+
+use crate::Tick;
+use std::time::Duration;
+
+/// The most sources that are remembered. More are only if each has a part.
+const SOURCES_MAX: usize = 64;
+/// The time for a chunk that a neighbour is assumed to take until it is measured: 50 MB/s.
+const NEIGHBOUR_PACE: Duration = Duration::from_millis(5);
+/// The same for the server: 2.5 MB/s. It is measured only when no neighbour is as fast.
+const SERVER_PACE: Duration = Duration::from_millis(100);
+/// The number of chunks over which the pace is averaged. Their sizes differ by a factor of 16.
+const SAMPLES_MAX: u32 = 8;
+/// A part has as many chunks as its source delivers in this time, and one at least.
+const PART_TIME: Duration = Duration::from_millis(250);
+/// The most chunks in a part of a source that is not measured.
+const TRIAL_CHUNKS: usize = 4;
+/// A neighbour loses its part after [`GRACE`] and this many times the expected time.
+const LATE_FACTOR: u32 = 4;
+const GRACE: Duration = Duration::from_secs(1);
+/// An idle source is measured again after [`VALID`] and this many times its pace. So trials of a slow one
+/// take a twentieth of the time of one call.
+const TRIAL_FACTOR: u32 = 20;
+const VALID: Duration = Duration::from_secs(5);
+/// The time for which a source is left out after a failure. It doubles with each further one.
+const REST: Duration = Duration::from_secs(10);
+const REST_MAX: Duration = Duration::from_secs(300);
+/// The time for which a neighbour is left out after it has sent wrong bytes.
+const LIAR_REST: Duration = Duration::from_secs(3600);
+
+/// Names a source. The caller chooses the numbers of neighbours.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SourceId(pub u64);
+
+impl SourceId {
+    /// The server.
+    pub const SERVER: Self = Self(u64::MAX);
+}
+
+/// Chunks to ask of one source in one request.
+pub struct SourcePart {
+    /// The source.
+    pub source: SourceId,
+    /// The indexes of the chunks in their call, ascending. There is one at least.
+    pub chunks: Vec<usize>,
+    /// The time after which the caller ends the request with [`PartEnd::Abandoned`]. The server has none.
+    pub limit: Option<Duration>,
+}
+
+/// How the request for a [`SourcePart`] has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartEnd {
+    /// The source has answered. It lacks the chunks that have not arrived.
+    Answered,
+    /// The caller has ended the request, because its time was over or the call was cancelled.
+    Abandoned,
+    /// The source was not reached, has refused, or broke off.
+    Failed,
+    /// The source has sent wrong bytes.
+    Lied,
+}
+
+/// The chunks of one call, by their indexes, and who may have them.
+pub struct WantedChunks {
+    is_missing: Vec<bool>,
+    /// The sources, and for which chunks each may still be asked. The server is the last.
+    offers: Vec<(SourceId, Vec<bool>)>,
+    /// The time at which the present part began, or its last chunk arrived.
+    moved_at: Tick,
+}
+
+impl WantedChunks {
+    /// Wants this many chunks, all of which the server may have.
+    pub fn new(count: usize) -> Self {
+        let offers = vec![(SourceId::SERVER, vec![true; count])];
+        Self { is_missing: vec![true; count], offers, moved_at: Tick(0) }
+    }
+
+    /// Adds a neighbour, with the indexes of the chunks that it may have. Among equals, the first is asked.
+    pub fn offer(&mut self, neighbour: SourceId, may_have: &dyn Fn(usize) -> bool) {
+        let chunks = (0..self.is_missing.len()).map(may_have).collect();
+        self.offers.insert(self.offers.len() - 1, (neighbour, chunks));
+    }
+
+    /// Returns true if the chunk with this index has not arrived.
+    pub fn is_missing(&self, at: usize) -> bool {
+        self.is_missing[at]
+    }
+}
+
+/// What a reader knows about its sources. All of its calls share it.
+///
+/// A call repeats three steps: [`Sources::next_part`], [`Sources::arrived`] for each verified chunk, and
+/// always [`Sources::ended`]. Chunks of a later part can lie before those of an earlier one.
+#[derive(Default)]
+pub struct Sources(Vec<Source>);
+
+struct Source {
+    id: SourceId,
+    /// The mean time from one chunk to the next, over all of its parts.
+    pace: Duration,
+    /// The number of chunks in that mean.
+    samples: u32,
+    /// The number of parts that it has now.
+    parts: u32,
+    /// The time of its last chunk, or at which it became busy or idle.
+    since: Tick,
+    /// The number of failures since its last chunk.
+    failures: u32,
+    rests_until: Tick,
+}
+
+impl Source {
+    /// Returns the time that each chunk of a further part would take.
+    fn cost(&self, now: Tick) -> Duration {
+        // A source that has stopped gets no further part, long before it loses one.
+        let silence = if self.parts > 0 { now.since(self.since) } else { Duration::ZERO };
+        self.pace.max(silence).saturating_mul(self.parts + 1)
+    }
+
+    /// Returns the place in the order in which sources are asked, or `None` if it is left out.
+    fn rank(&self, now: Tick) -> Option<Duration> {
+        match (self.id == SourceId::SERVER, now < self.rests_until) {
+            (true, true) => Some(Duration::MAX),
+            (false, true) => None,
+            (false, false) if self.samples == 0 && self.parts == 0 => Some(Duration::ZERO),
+            (_, false) => Some(self.cost(now)),
+        }
+    }
+}
+
+impl Sources {
+    /// Returns the next request of a call. It has the first missing chunk that a source may have. Returns
+    /// `None` if all have arrived, or were asked of the server and of each neighbour that may have them.
+    pub fn next_part(&mut self, now: Tick, wanted: &mut WantedChunks) -> Option<SourcePart> {
+        let ranks: Vec<_> = wanted.offers.iter().map(|(id, _)| self.source(now, *id).rank(now)).collect();
+        let offers = &wanted.offers;
+        let candidates = |at| {
+            let ranked = ranks.iter().enumerate().filter_map(|(offer, rank)| Some(((*rank)?, offer)));
+            ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].1[at])
+        };
+        let missing = (0..wanted.is_missing.len()).filter(|at| wanted.is_missing[*at]);
+        let mut best = missing.filter_map(|at| Some((at, candidates(at).min()?.1))).peekable();
+        let chosen = best.peek()?.1;
+        let source = self.source(now, offers[chosen].0);
+        let is_server = source.id == SourceId::SERVER;
+        let cost = source.cost(now);
+        let room = (PART_TIME.as_nanos() / cost.as_nanos().max(1)).max(1) as usize;
+        let room = if source.samples == 0 { room.min(TRIAL_CHUNKS) } else { room };
+        let mut chunks = Vec::new();
+        for (at, _) in best.filter(|(_, offer)| *offer == chosen) {
+            // What only the server has is not worth another round trip to it.
+            if chunks.len() < room || (is_server && candidates(at).count() == 1) {
+                chunks.push(at);
+            }
+        }
+        if source.parts == 0 {
+            source.since = now;
+        }
+        source.parts += 1;
+        wanted.moved_at = now;
+        let limit = GRACE.saturating_add(cost.saturating_mul(LATE_FACTOR * chunks.len() as u32));
+        Some(SourcePart { source: source.id, chunks, limit: (!is_server).then_some(limit) })
+    }
+
+    /// Records that a chunk of `part` has arrived with the right bytes. `at` is its index in the call.
+    pub fn arrived(&mut self, now: Tick, wanted: &mut WantedChunks, part: &SourcePart, at: usize) {
+        wanted.is_missing[at] = false;
+        wanted.moved_at = now;
+        let source = self.source(now, part.source);
+        // The assumed pace counts as one chunk, because the first one includes a handshake.
+        source.samples = (source.samples + 1).min(SAMPLES_MAX - 1);
+        source.pace = (source.pace * source.samples + now.since(source.since)) / (source.samples + 1);
+        source.since = now;
+        source.failures = 0;
+    }
+
+    /// Records the end of the request for `part`.
+    pub fn ended(&mut self, now: Tick, wanted: &mut WantedChunks, part: &SourcePart, end: PartEnd) {
+        let source = self.source(now, part.source);
+        source.parts = source.parts.saturating_sub(1);
+        if source.parts == 0 {
+            source.since = now;
+        }
+        // It has kept the call waiting without a chunk.
+        let silence = now.since(wanted.moved_at);
+        if silence > source.pace && part.chunks.iter().any(|at| wanted.is_missing[*at]) {
+            source.pace = silence;
+            source.samples = source.samples.max(1);
+        }
+        match end {
+            // It may be asked again, with more time, if all others are even slower.
+            PartEnd::Abandoned => return,
+            PartEnd::Answered => {}
+            // Its other parts fail for the same reason.
+            PartEnd::Failed if now < source.rests_until => {}
+            PartEnd::Failed => {
+                source.rests_until = now.after((REST * (1 << source.failures.min(8))).min(REST_MAX));
+                source.failures = source.failures.saturating_add(1);
+            }
+            PartEnd::Lied => source.rests_until = now.after(LIAR_REST),
+        }
+        for (_, may_have) in wanted.offers.iter_mut().filter(|(id, _)| *id == part.source) {
+            part.chunks.iter().for_each(|at| may_have[*at] = false);
+        }
+    }
+
+    /// Returns true if a source has failed or lied, and is left out for now.
+    pub fn is_resting(&self, now: Tick, id: SourceId) -> bool {
+        self.0.iter().any(|source| source.id == id && now < source.rests_until)
+    }
+
+    /// Returns what is known of a source, without a measurement that is out of date.
+    fn source(&mut self, now: Tick, id: SourceId) -> &mut Source {
+        let pace = if id == SourceId::SERVER { SERVER_PACE } else { NEIGHBOUR_PACE };
+        let at = self.0.iter().position(|source| source.id == id).unwrap_or_else(|| {
+            let idle = self.0.iter().enumerate().filter(|(_, source)| source.parts == 0);
+            let oldest = idle.min_by_key(|(_, source)| source.since.max(source.rests_until));
+            if let Some((oldest, _)) = oldest.filter(|_| self.0.len() >= SOURCES_MAX) {
+                self.0.swap_remove(oldest);
+            }
+            self.0.push(Source { id, pace, samples: 0, parts: 0, since: now, failures: 0, rests_until: now });
+            self.0.len() - 1
+        });
+        let source = &mut self.0[at];
+        if source.parts == 0 && now.since(source.since) > VALID + source.pace * TRIAL_FACTOR {
+            source.pace = pace;
+            source.samples = 0;
+        }
+        source
+    }
+}

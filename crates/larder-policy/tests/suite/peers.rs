@@ -1,0 +1,3 @@
+//! Summaries of caches, and the choice of sources.
+
+mod summary;
