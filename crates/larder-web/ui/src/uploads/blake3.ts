@@ -20,6 +20,7 @@ const chunkStart = 1;
 const chunkEnd = 2;
 const parent = 4;
 const root = 8;
+const modes = { plain: 0, keyed: 16, context: 32, material: 64 };
 const blockBytes = 64;
 const chunkBytes = 1024;
 
@@ -74,7 +75,9 @@ function mix(a: number, b: number, c: number, d: number, x: number, y: number) {
 export class Blake3 {
   /** The results of whole subtrees, largest first. */
   private stack: Int32Array[] = [];
-  private chain: Int32Array = Int32Array.from(start);
+  private key: Int32Array;
+  private mode: number;
+  private chain: Int32Array;
   private chunks = 0;
   /** The bytes of the present chunk. The last block waits, because the end is mixed in differently. */
   private taken = 0;
@@ -82,7 +85,14 @@ export class Blake3 {
   private block = new Int32Array(this.bytes.buffer);
   private filled = 0;
 
-  update(data: Uint8Array) {
+  /** With a key of 32 bytes, the hash is a signature. The other modes are for `deriveKey`. */
+  constructor(key?: Uint8Array, mode: keyof typeof modes = key ? "keyed" : "plain") {
+    this.key = key ? new Int32Array(key.slice().buffer) : Int32Array.from(start);
+    this.mode = modes[mode];
+    this.chain = this.key.slice();
+  }
+
+  update(data: Uint8Array): this {
     for (let at = 0; at < data.length;) {
       if (this.filled === blockBytes) this.endBlock();
       const taken = Math.min(blockBytes - this.filled, data.length - at);
@@ -90,27 +100,32 @@ export class Blake3 {
       this.filled += taken;
       at += taken;
     }
+    return this;
   }
 
   /** Returns the hash in hexadecimal digits. */
   digits(): string {
+    return hex(this.digest());
+  }
+
+  /** Returns the hash. */
+  digest(): Uint8Array {
     this.bytes.fill(0, this.filled);
     const first = this.taken === 0 ? chunkStart : 0;
     const isOnly = this.stack.length === 0 ? root : 0;
-    compress(this.chain, this.block, this.chunks, this.filled, first | chunkEnd | isOnly);
+    compress(this.chain, this.block, this.chunks, this.filled, first | chunkEnd | isOnly | this.mode);
     let hash: Int32Array = this.chain;
     while (this.stack.length > 0) {
       const left = this.stack.pop()!;
-      hash = joined(left, hash, this.stack.length === 0 ? root : 0);
+      hash = this.joined(left, hash, this.stack.length === 0 ? root : 0);
     }
-    const bytes = new Uint8Array(hash.buffer);
-    return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+    return new Uint8Array(hash.buffer);
   }
 
   private endBlock() {
     const isLast = this.taken === chunkBytes - blockBytes;
     const flags = (this.taken === 0 ? chunkStart : 0) | (isLast ? chunkEnd : 0);
-    compress(this.chain, this.block, this.chunks, blockBytes, flags);
+    compress(this.chain, this.block, this.chunks, blockBytes, flags | this.mode);
     this.taken += blockBytes;
     this.filled = 0;
     if (isLast) this.endChunk();
@@ -120,18 +135,28 @@ export class Blake3 {
     this.chunks += 1;
     let hash: Int32Array = this.chain;
     // Two subtrees of one size become one.
-    for (let count = this.chunks; count % 2 === 0; count /= 2) hash = joined(this.stack.pop()!, hash, 0);
+    for (let count = this.chunks; count % 2 === 0; count /= 2) hash = this.joined(this.stack.pop()!, hash, 0);
     this.stack.push(hash);
-    this.chain = Int32Array.from(start);
+    this.chain = this.key.slice();
     this.taken = 0;
+  }
+
+  private joined(left: Int32Array, right: Int32Array, flags: number): Int32Array {
+    const block = new Int32Array(16);
+    block.set(left);
+    block.set(right, 8);
+    const hash = this.key.slice();
+    compress(hash, block, 0, blockBytes, parent | flags | this.mode);
+    return hash;
   }
 }
 
-function joined(left: Int32Array, right: Int32Array, flags: number): Int32Array {
-  const block = new Int32Array(16);
-  block.set(left);
-  block.set(right, 8);
-  const hash: Int32Array = Int32Array.from(start);
-  compress(hash, block, 0, blockBytes, parent | flags);
-  return hash;
+/** Returns a key of 32 bytes for the one purpose that `context` names. */
+export function deriveKey(context: string, material: Uint8Array): Uint8Array {
+  const key = new Blake3(undefined, "context").update(new TextEncoder().encode(context)).digest();
+  return new Blake3(key, "material").update(material).digest();
+}
+
+export function hex(bytes: Uint8Array): string {
+  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
