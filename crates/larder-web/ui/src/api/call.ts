@@ -8,10 +8,11 @@ import { isRemembered, recall, remember } from "./offline";
 export interface Request {
   query?: Record<string, string | number | boolean | undefined>;
   body?: unknown;
+  headers?: Record<string, string>;
   signal?: AbortSignal;
   /** The media type of the answer, unless it is JSON. */
   accept?: string;
-  /** True for a log-in: if the server refuses it, there is no session to wait for. */
+  /** True for a log-in, and in a room: if the server refuses it, there is no session to wait for. */
   isLogIn?: boolean;
 }
 
@@ -81,6 +82,7 @@ async function send(method: string, path: string, request: Request): Promise<Res
     Accept: request.accept ?? "application/json",
     // Over plain HTTP, only this shows the server that a page asks, which needs no window for a password.
     ...changeHeaders(),
+    ...request.headers,
   };
   if (method === "POST") headers.Prefer = "respond-async";
   if (request.body !== undefined) headers["Content-Type"] = "application/json";
