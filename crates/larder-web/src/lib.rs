@@ -7,8 +7,9 @@ use flate2::read::GzDecoder;
 use std::io::Read;
 
 /// The first steps of the addresses at which the app shows a page. `ui/src/app.tsx` has the pages.
-pub const PAGES: [&str; 10] =
-    ["deleted", "devices", "links", "p", "phone", "recent", "search", "server", "settings", "starred"];
+pub const PAGES: [&str; 11] = [
+    "deleted", "devices", "links", "p", "phone", "recent", "rooms", "search", "server", "settings", "starred",
+];
 
 /// The built files by their paths, compressed with gzip.
 static FILES: &[(&str, &[u8])] = &include!(concat!(env!("OUT_DIR"), "/files.rs"));

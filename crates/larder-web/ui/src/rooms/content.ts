@@ -98,7 +98,7 @@ export function offerFields(
   return ["offer", id, offer.filename, offer.file_size, offer.chunk_size, isSealed, ...listed];
 }
 
-/** Buffers that no reader has at the moment. New ones for each piece would pile up until they are collected. */
+/** Buffers that are not in use. New ones for each piece would pile up until they are collected. */
 const spare: ArrayBuffer[] = [];
 
 /** Reads a piece of up to 1 MiB. The bytes are valid only until `use` has ended. */
