@@ -9,7 +9,6 @@ use super::data::{Base, lacks_content, walk};
 use super::file::WorkingFile;
 use super::separate_file::{NAMES_MAX, ReplacedEdit, numbered};
 use super::staging::Staged;
-use crate::Actor;
 use crate::rechunk::{Material, Rechunker};
 use larder_core::{ChunkId, Error, ErrorKind, Head, Manifest, NodeId, Result, Timestamp, existing};
 use larder_store::{Durability, Lease, Op};
@@ -262,7 +261,7 @@ impl WorkingFile {
 
     /// Publishes a new version. Returns false if the file was removed.
     fn publish(&self, snapshot: &Snapshot, head: &Head, durability: Durability) -> Result<bool> {
-        let actor = Actor::of_mount(self.shared.mount, 0, 0);
+        let actor = self.writer();
         let mut refused = 0;
         for _ in 0..REVIVALS_MAX {
             if self.is_separate()? {

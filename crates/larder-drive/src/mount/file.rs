@@ -11,7 +11,7 @@ use super::live::Live;
 use super::stream::{self, AppendStream, Block, WRITE_MAX_BYTES};
 use super::worker::Queue;
 use crate::drive::unnamed_file::StagingDir;
-use crate::{Drive, SnapshotPin, WriteMark};
+use crate::{Actor, Drive, SnapshotPin, WriteMark};
 use larder_core::{Error, ErrorKind, Node, NodeId, Result, existing};
 use larder_policy::ReadAhead;
 use larder_store::Lease;
@@ -19,7 +19,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 /// The largest file size in a mount, as on ext4. Staged bytes have the same offset in a staging file, which
 /// may be on ext4.
@@ -82,6 +82,8 @@ pub(super) struct WorkingFile {
     pub copy_writing: Mutex<Option<WriteMark>>,
     /// The number of handles that change the file.
     pub writers: AtomicUsize,
+    /// The user who opened the file for writing last. The history has this name for its content.
+    pub writer_uid: AtomicU32,
     /// The number of retries to save the file since its last close.
     pub retries: AtomicUsize,
     /// Pins the version that this file started from, and all later ones.
@@ -111,6 +113,7 @@ impl WorkingFile {
             id: node.id,
             data: Mutex::new(data),
             settled: Condvar::new(),
+            writer_uid: AtomicU32::new(node.uid),
             live: Mutex::new(Live::new(node)),
             commit_lock: Mutex::new(()),
             publish_lock: Mutex::new(()),
@@ -125,6 +128,11 @@ impl WorkingFile {
             hold: Mutex::new(hold),
             shared,
         }
+    }
+
+    /// Returns the actor of the commits that publish content.
+    pub fn writer(&self) -> Actor {
+        Actor::of_mount(self.shared.mount, self.writer_uid.load(Ordering::Relaxed), 0)
     }
 
     /// Locks the data, brings it up to date, and loads the whole manifest.

@@ -111,6 +111,7 @@ impl Mount {
                 return Err(Error::conflict(format!("node {} was removed", file.id)));
             }
             file.stale.store(true, Ordering::Release);
+            file.writer_uid.store(actor.uid, Ordering::Relaxed);
         }
         if open.flags.truncate {
             file.resize(0)?;
@@ -292,7 +293,7 @@ impl Mount {
         let expect = vec![Expect::Version(node.id, node.version)];
         let head = node.head().cloned().unwrap_or_default();
         let op = Op::SetContent { node: node.id, head, mtime: node.mtime, interim: None, base: None };
-        let actor = Actor::of_mount(self.shared.mount, 0, 0);
+        let actor = Actor::of_mount(self.shared.mount, node.uid, node.gid);
         self.drive.commits().commit_unchecked(&actor, expect, vec![op], Durability::Process).map(drop)
     }
 }

@@ -7,8 +7,8 @@
 //! See `docs/decisions/0042-open-writers-keep-their-content.md`.
 
 use super::file::WorkingFile;
+use crate::acl;
 use crate::conflict::{Conflict, ConflictSubject};
-use crate::{Actor, acl};
 use larder_core::name::NAME_MAX_BYTES;
 use larder_core::{
     Error, ErrorKind, Head, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp, existing,
@@ -87,7 +87,7 @@ impl WorkingFile {
     /// # Errors
     /// Returns errors of the store; `Exists` if no name is free.
     pub(super) fn publish_separately(&self, late: &ReplacedEdit<'_>, durability: Durability) -> Result<()> {
-        let actor = Actor::of_mount(self.shared.mount, 0, 0);
+        let actor = self.writer();
         for _ in 0..TRIES_MAX {
             let Some(copy) = self.copy_with(late.was)? else {
                 let kept = self.create_separate_file(late.head, late.mtime, durability)?;
@@ -159,7 +159,7 @@ impl WorkingFile {
         let name = node.name.clone().map_or_else(|| Name::new(node.id.to_string()), Ok)?;
         let is_there = catalog.node(node.parent).is_ok_and(|folder| folder.nlink > 0);
         let parent = if is_there { node.parent } else { NodeId::ROOT };
-        let actor = Actor::of_mount(self.shared.mount, node.uid, node.gid);
+        let actor = self.writer();
         let id = catalog.new_id()?;
         // On a server, the unchanged chunks may be only on a device.
         let drive = &self.shared.drive;

@@ -2,7 +2,7 @@
 
 use super::world::{Backend, RDONLY, RDWR, ROOT, World, name, noise};
 use larder_core::{ErrorKind, Node, Timestamp};
-use larder_drive::{CommitEvent, MakeKind, OpenFlags, RenameFlags};
+use larder_drive::{Actor, CommitEvent, MakeKind, OpenFlags, RenameFlags};
 use larder_store::catalog::Attrs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,6 +11,25 @@ const MIB: u64 = 1 << 20;
 
 fn world() -> World {
     World::new(Backend::Memory)
+}
+
+#[test]
+fn the_history_names_the_user_who_wrote() {
+    let world = world();
+    let [anna, ben] = [1000, 1001].map(|uid| Actor::of_mount(world.mount.number(), uid, uid));
+    let (node, created) =
+        world.mount.create(&anna, (ROOT, name("file")), 0o666, RDWR).expect("the file is created");
+    let author_after = |handle, bytes: &[u8]| {
+        world.mount.write(handle, 0, bytes).expect("the file is written");
+        world.mount.release(handle).expect("the file is published");
+        let node = world.drive.catalog().node(node.id).expect("the file exists");
+        world.drive.history().last_author(&node).expect("the authors are readable").user
+    };
+    assert_eq!(author_after(created, b"1").as_deref(), Some("uid 1000"));
+    let opened = world.mount.open(&ben, node.id, RDWR).expect("the file is opened");
+    // A reader is no author.
+    world.mount.open(&anna, node.id, RDONLY).expect("the file is opened");
+    assert_eq!(author_after(opened, b"2").as_deref(), Some("uid 1001"));
 }
 
 #[test]
