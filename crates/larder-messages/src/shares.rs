@@ -84,6 +84,10 @@ pub struct NewShare {
     pub downloads: Option<u64>,
     /// How many files people can add in all; 10,000 without it.
     pub files: Option<u64>,
+    /// True for a link to a file that is deleted when the link ends: after one download, or at `expires`,
+    /// which is in an hour without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parcel: Option<bool>,
 }
 
 /// Changes of a share link. Absent fields stay as they are.

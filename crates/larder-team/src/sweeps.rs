@@ -35,7 +35,7 @@ impl Team {
             self.remove_ended_records().map(drop),
             self.tokens.end_expired_tokens(),
             self.logins.end_unused_sessions(),
-            self.shares.end_expired_shares(),
+            self.shares.remove_expired().map(drop),
             self.uploads.end_expired_uploads(),
             self.schedules.renew_all(),
             self.transfers.end_expired_transfers(),

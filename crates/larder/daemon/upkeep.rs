@@ -25,6 +25,8 @@ const COLLECTION_PAUSE: Duration = Duration::from_secs(1);
 const COLLECTION_SHARE: u32 = 4;
 /// Interval at which a server removes expired records and deleted projects.
 const SWEEP_PERIOD: Duration = Duration::from_secs(3600);
+/// The pause before links are removed: several changes share it, and a busy file may become free.
+const LINKS_PAUSE: Duration = Duration::from_millis(200);
 /// Interval at which a server looks for new contents.
 const LOOK_PERIOD: Duration = Duration::from_secs(2);
 /// After each part of hashing or removing records, the pause is this many times as long as the part.
@@ -50,6 +52,7 @@ pub fn start(operator: &Arc<Operator>, counts: Option<&Arc<HttpCounts>>) -> Vec<
     tasks.push(tokio::spawn(reports::run(operator.clone())));
     if let Some(counts) = counts {
         tasks.push(tokio::spawn(sweep_hourly(operator.clone())));
+        tasks.push(tokio::spawn(remove_expired_links(operator.clone())));
         tasks.push(tokio::spawn(hash_slowly(operator.clone(), Traffic::new(counts.clone()))));
         tasks.push(tokio::spawn(scheduled::run(operator.clone())));
     }
@@ -96,6 +99,20 @@ async fn sweep_hourly(operator: Arc<Operator>) {
             tokio::time::sleep(started.elapsed() * PAUSE_SHARE).await;
             started = Instant::now();
         }
+    }
+}
+
+/// Removes each share link when it expires, because the file of a parcel must go at once.
+async fn remove_expired_links(operator: Arc<Operator>) {
+    let Ok(team) = operator.opened().team() else { return };
+    let mut changes = team.records().access_changes();
+    loop {
+        let team = team.clone();
+        let next = tokio::task::spawn_blocking(move || team.shares().remove_expired()).await;
+        // The hourly sweep reports errors. The limit also covers a clock that jumps.
+        let wait = next.ok().and_then(Result::ok).flatten().unwrap_or(SWEEP_PERIOD).min(SWEEP_PERIOD);
+        let _ = tokio::time::timeout(wait, changes.changed()).await;
+        tokio::time::sleep(LINKS_PAUSE).await;
     }
 }
 

@@ -1,13 +1,14 @@
 //! Share links of a running server, as strangers use them: with curl and unzip.
 
-use crate::support::http::Client;
+use crate::support::http::{Client, JSON};
 use crate::support::process::{self, Finished};
 use crate::support::server::{Place, Server};
-use crate::support::{lacking, skip};
-use serde_json::Value;
+use crate::support::{lacking, skip, soon};
+use serde_json::{Value, json};
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 const PROGRAMS: [&str; 2] = ["curl", "unzip"];
 
@@ -227,6 +228,40 @@ fn unzip_accepts_an_archive_beyond_four_gibibytes() {
     // Python reads both, and compares their checksums.
     let tested = process::ok("python3", &["-m", "zipfile", "-t", text(&archive)], 300).stdout;
     assert_eq!(tested, "Done testing\n");
+    server.stop();
+    place.assert_no_panic();
+}
+
+#[test]
+fn a_parcel_is_gone_after_its_download() {
+    let place = Place::new();
+    let server = place.start();
+    let mut owner = server.client();
+    let content: Vec<u8> = (0..2_000_000_u32).flat_map(u32::to_le_bytes).collect();
+    let mut parcel = |name: &str, expires: Option<String>| {
+        put(&mut owner, &format!("/dav/home/{name}"), &content);
+        let new = json!({ "path": name, "parcel": true, "expires": expires }).to_string();
+        let made = owner.ok("POST", "/api/projects/home/shares", &[JSON], new.as_bytes()).json();
+        format!("/s/{}/{name}", made["token"].as_str().expect("there is a secret"))
+    };
+    let link = parcel("film", None);
+    parcel("forgotten", Some((jiff::Timestamp::now() + Duration::from_secs(3)).to_string()));
+
+    // A download that breaks can go on, in any order.
+    let mut guest = Client::anonymous(server.address());
+    let end = guest.ok("GET", &link, &[("Range", "bytes=1000000-")], b"").body;
+    let beginning = guest.ok("GET", &link, &[("Range", "bytes=0-999999")], b"").body;
+    assert!([beginning, end].concat() == content);
+    let fetched_at = Instant::now();
+    let mut is_gone = |name: &str| {
+        let file = owner.send("HEAD", &format!("/dav/home/{name}"), &[], b"").expect("the server answers");
+        let deleted = owner.ok("GET", "/api/projects/home/trash", &[], b"").json();
+        file.status == 404 && deleted["items"] == json!([])
+    };
+    assert!(soon(&mut || is_gone("film")), "the file stays");
+    println!("gone after {:?}", fetched_at.elapsed());
+    assert!(soon(&mut || is_gone("forgotten")), "the file of an expired parcel stays");
+    assert_eq!(guest.send("GET", &link, &[], b"").expect("the server answers").status, 404);
     server.stop();
     place.assert_no_panic();
 }

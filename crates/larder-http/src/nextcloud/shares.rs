@@ -90,8 +90,7 @@ impl ShareCall {
             kind,
             expires: expires.flatten(),
             password: password.flatten(),
-            downloads: None,
-            files: None,
+            ..NewShare::default()
         };
         let (link, _) = retry(|| team.shares().make(by, &project.to_string_lossy(), &new)?.commit())?;
         Ok(self.shown(&PlacedLink { share: team.shares().listed(by, link)?, place }))

@@ -41,7 +41,7 @@ pub(crate) struct DownloadKey {
 pub(crate) struct Downloads {
     /// By [`DownloadKey::client`].
     begun: Mutex<HashMap<Hash, Tick>>,
-    /// By [`DownloadKey::content`].
+    /// By [`DownloadKey::content`], since its last download. For parcels also by [`DownloadKey::client`].
     sent_bytes: Mutex<HashMap<Hash, u64>>,
     /// Lets each link count one at a time.
     locks: KeyedLocks,
@@ -90,7 +90,7 @@ impl Downloads {
                 let Some(frame) = body.frame().await else { return Ok(None) };
                 let Ok(bytes) = frame?.into_data() else { return Ok(None) };
                 let is_over_half = !downloads.has_begun(&download)
-                    && downloads.add(&download, bytes.len() as u64) > size_bytes / 2;
+                    && downloads.add(download.content, bytes.len() as u64) > size_bytes / 2;
                 if let Some(count) = count.take_if(|_| is_over_half)
                     && !count().await?
                 {
@@ -102,13 +102,38 @@ impl Downloads {
         Body::from_stream(try_unfold((body, Some(count)), next))
     }
 
-    /// Adds bytes that are sent of a content, and returns how many there were since its last download.
-    fn add(&self, download: &DownloadKey, bytes: u64) -> u64 {
+    /// Returns a body that calls `end` with its last bytes, if its client then has had as many as the file
+    /// has, in this response and in others. `headers` are those of the response.
+    pub(crate) fn until_whole(
+        self: Arc<Self>,
+        body: Body,
+        download: DownloadKey,
+        headers: &HeaderMap,
+        end: impl Fn() + Send + 'static,
+    ) -> Body {
+        let size_bytes = size_of(headers);
+        let length = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+        let mut left_bytes: u64 = length.unwrap_or(size_bytes);
+        if size_bytes == 0 {
+            end();
+        }
+        Body::new(body.map_frame(move |frame| {
+            let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
+            left_bytes = left_bytes.saturating_sub(bytes);
+            if self.add(download.client, bytes) >= size_bytes && left_bytes == 0 {
+                end();
+            }
+            frame
+        }))
+    }
+
+    /// Adds bytes that are sent under a key of [`DownloadKey`], and returns their sum.
+    fn add(&self, key: Hash, bytes: u64) -> u64 {
         let mut sent = self.sent_bytes.lock();
         if sent.len() >= BEGUN_MAX {
             sent.clear();
         }
-        let all = sent.entry(download.content).or_default();
+        let all = sent.entry(key).or_default();
         *all = all.saturating_add(bytes);
         *all
     }

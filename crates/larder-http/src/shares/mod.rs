@@ -19,8 +19,7 @@ use super::proxy::Client;
 use super::proxy::base_path::BasePath;
 use super::request_body::RequestBody;
 use crate::system::clock::day;
-use axum::BoxError;
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::Body;
 use axum::response::Response;
 use downloads::{DownloadKey, Downloads};
 use http::{Method, Request, StatusCode};
@@ -170,7 +169,13 @@ impl Shares {
     ) -> Result<Response> {
         let is_get = request.method() == Method::GET;
         let (head, _) = request.into_parts();
-        let response = self.service.show(head, shared).await;
+        let mut response = self.service.show(head, shared).await.map(Body::new);
+        if link.parcel.is_some()
+            && is_get
+            && let Some(download) = downloads::part_of(link, address, response.headers())
+        {
+            response = self.ending(response, download, link);
+        }
         let is_open = match link.downloads_left {
             _ if response.status() == StatusCode::NOT_FOUND => false,
             None => true,
@@ -180,20 +185,26 @@ impl Shares {
                 _ => left > 0,
             },
         };
-        if is_open { Ok(response.map(Body::new)) } else { Err(Error::not_found("nothing is there")) }
+        if is_open { Ok(response) } else { Err(Error::not_found("nothing is there")) }
+    }
+
+    /// Returns a response that ends a parcel once the client has had the whole file.
+    fn ending(&self, response: Response, download: DownloadKey, link: &Arc<ShareLink>) -> Response {
+        let team = self.auth.team().clone();
+        let link = link.clone();
+        let lane = self.service.lane(&link.id);
+        let (head, body) = response.into_parts();
+        let body = self.downloads.clone().until_whole(body, download, &head.headers, move || {
+            let team = team.clone();
+            let link = link.clone();
+            // After an error, it ends when it expires.
+            lane.spawn_detached(move || drop(team.shares().end_parcel(&link)));
+        });
+        Response::from_parts(head, body)
     }
 
     /// Returns a response that counts as a download once more than half of the file was sent.
-    fn counted<B>(
-        &self,
-        response: http::Response<B>,
-        download: DownloadKey,
-        link: &Arc<ShareLink>,
-    ) -> Response
-    where
-        B: HttpBody<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError>,
-    {
+    fn counted(&self, response: Response, download: DownloadKey, link: &Arc<ShareLink>) -> Response {
         let team = self.auth.team().clone();
         let downloads = self.downloads.clone();
         let link = link.clone();
@@ -204,7 +215,7 @@ impl Shares {
         };
         let size_bytes = downloads::size_of(response.headers());
         let downloads = self.downloads.clone();
-        response.map(|body| downloads.counted(Body::new(body), download, size_bytes, count))
+        response.map(|body| downloads.counted(body, download, size_bytes, count))
     }
 }
 

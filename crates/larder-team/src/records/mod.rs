@@ -66,7 +66,7 @@ use tokio::sync::watch;
 /// [`RECORD_EXPECTS_MAX`] preconditions.
 pub(crate) const REMOVED_AT_ONCE: usize = 50;
 /// The index of all records that expire, by their expiry. It exists in every table.
-const BY_END: u8 = u8::MAX;
+pub(crate) const BY_END: u8 = u8::MAX;
 
 /// Fields of a record that this release does not know.
 pub type UnknownFields = serde_json::Map<String, serde_json::Value>;

@@ -41,6 +41,9 @@ pub struct ShareLink {
     /// How many files a link that takes files takes in all; `None` for 10,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<u64>,
+    /// For a parcel, whose file is deleted when the link ends: the version that the file must still have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parcel: Option<u64>,
     /// Fields that this release does not know.
     #[serde(flatten)]
     pub other: UnknownFields,

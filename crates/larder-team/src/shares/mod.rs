@@ -1,6 +1,6 @@
 //! Share links, which open a file or a folder of a project to people without an account: makes and removes
-//! them. `listed` lists them, and `changed` changes what one allows. `opened` finds what a link opens, and
-//! `received` adds the files that people send.
+//! them. `listed` lists them, and `changed` changes what one allows. `opened` finds what a link opens,
+//! `received` adds the files that people send, and `parcels` removes links that have ended.
 //!
 //! A link works only while its maker may share files of the project. Links of a member who leaves the project
 //! are removed, so that no later user with this name inherits them.
@@ -10,6 +10,7 @@
 mod changed;
 mod listed;
 mod opened;
+mod parcels;
 mod received;
 
 pub use opened::OpenShare;
@@ -26,7 +27,7 @@ use crate::{ServiceParts, passwords, retry};
 use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks};
 use larder_messages::{NewShare, time};
-use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
+use larder_store::catalog::RecordRange;
 use std::sync::Arc;
 
 /// The most share links of a project.
@@ -74,19 +75,23 @@ impl ShareLinks {
     /// bad password, uploads to a file, and a number of downloads or files that allows nothing; `Denied` if
     /// the project has 1,000 links; errors of the store.
     pub fn make(&self, by: &Caller, project: &str, new: &NewShare) -> Result<Prepared<(ShareLink, String)>> {
-        let NewShare { path, kind, expires, password, downloads, files } = new;
+        let NewShare { path, kind, expires, password, downloads, files, parcel } = new;
+        let is_parcel = parcel.unwrap_or_default();
         let path = &DrivePath::from_text(path).map_err(|error| Error::invalid(format!("path: {error}")))?;
         let kind = kind.unwrap_or_default();
         let expires = time::parse_given("expires", expires.as_deref())?;
         let entered = self.access.enter(by, project, ProjectAction::Share)?;
         let node = entered.drive.resolve(path)?;
         check_kind(node.kind, kind, path)?;
+        if is_parcel && (node.is_folder() || node.nlink > 1 || downloads.is_some_and(|count| count != 1)) {
+            return Err(Error::invalid("parcel: expected a file with one name, for one download"));
+        }
         self.check_limits(kind, expires, *downloads, *files)?;
         // The commit expects both records: if the member leaves meanwhile, it fails, and no link remains.
         let account = self.records.user(&by.user)?;
         let member = self.records.member(entered.number, &by.user)?.ok_or_else(unknown_project)?;
         // Expired links do not count towards the limit. The sweep reports errors.
-        let _ = self.end_expired_shares();
+        let _ = self.remove_expired();
         let guard = self.records.guard(&guard_of(entered.number))?;
         if guard.record.count >= SHARES_MAX {
             let what = format!("{} has {SHARES_MAX} share links: remove one first", entered.name);
@@ -104,9 +109,10 @@ impl ShareLinks {
             kind,
             by: by.user.clone(),
             made: self.clock.now(),
-            expires,
+            expires: expires.or_else(|| is_parcel.then(|| self.records.end_after(parcels::PARCEL_NS))),
             hash,
-            downloads_left: *downloads,
+            downloads_left: downloads.or(is_parcel.then_some(1)),
+            parcel: is_parcel.then_some(node.version),
             files: kind.takes_files().then(|| files.unwrap_or(received::FILES_MAX)),
             other: UnknownFields::new(),
         };
@@ -128,6 +134,10 @@ impl ShareLinks {
             let link = self.own_share(by, project, id)?;
             let mut changes = RecordChanges::default();
             changes.note(about(&link.record, by, "share-removed"));
+            if link.record.parcel.is_some() {
+                self.end_parcel(&link.record)?;
+                return self.records.commit(changes);
+            }
             self.forget_shares(changes, link.record.project, &[link])
         })
     }
@@ -193,18 +203,6 @@ impl ShareLinks {
             let links: Vec<Versioned<ShareLink>> = self.records.all(Some(ShareLink::BY_MAKER), range)?;
             let mut parts = links.chunks(REMOVED_AT_ONCE);
             parts.try_for_each(|links| self.forget_shares(RecordChanges::default(), project, links))
-        })
-    }
-
-    /// Removes share links that have expired, up to [`RECORDS_PAGE_MAX`] of them.
-    ///
-    /// # Errors
-    /// `Conflict` if one of them, or the number of a project's links, changed meanwhile; errors of the
-    /// catalog.
-    pub(crate) fn end_expired_shares(&self) -> Result<()> {
-        let expired: Vec<Versioned<ShareLink>> = self.records.ended(RECORDS_PAGE_MAX)?;
-        expired.iter().try_for_each(|link| {
-            self.forget_shares(RecordChanges::default(), link.record.project, std::slice::from_ref(link))
         })
     }
 

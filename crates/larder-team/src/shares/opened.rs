@@ -65,8 +65,9 @@ impl ShareLinks {
 
     /// Repeats the permission check during a long request: returns true if the link still exists, and its
     /// maker may still share files of the project. If a record cannot be read, the link counts as valid.
+    /// So does a parcel: it ends while its last bytes are on their way, and cannot be fetched again.
     pub fn still_opens(&self, link: &ShareLink) -> bool {
-        self.live_share(&link.key).map_or(true, |found| found.is_some())
+        link.parcel.is_some() || self.live_share(&link.key).map_or(true, |found| found.is_some())
     }
 
     /// Returns the link with this key, unless its maker has lost the right to share.

@@ -16,14 +16,7 @@ use std::sync::Arc;
 
 /// Returns a link without limits.
 fn new(path: &str) -> NewShare {
-    NewShare {
-        path: path.to_owned(),
-        kind: Some(ShareKind::Read),
-        expires: None,
-        password: None,
-        downloads: None,
-        files: None,
-    }
+    NewShare { path: path.to_owned(), ..NewShare::default() }
 }
 
 fn make(team: &Team, by: &Caller, project: &str, new: &NewShare) -> Result<(ShareLink, String)> {
@@ -176,6 +169,48 @@ fn links_end_and_make_room_for_others() {
     store.clock.advance(31 * DAY);
     team.sweep().expect("nothing fails");
     assert_eq!(left(), 0);
+}
+
+#[test]
+fn a_parcel_takes_its_file_with_it() {
+    let (team, store) = team();
+    let [ann] = users(&team, ["ann"]);
+    let project = add_project(&team, &ann, "photos").id;
+    let drive = files(&team, &ann, &project);
+    let parcel = |path| make(&team, &ann, &project, &NewShare { parcel: Some(true), ..new(path) });
+    let exists = |path| drive.resolve(&DrivePath::parse(path).expect("the path is valid")).is_ok();
+    let remove_expired = || team.shares().remove_expired().expect("nothing fails").map(|wait| wait.as_secs());
+    assert_eq!(refusal(parcel("")), ErrorKind::Invalid, "a folder");
+    write(&drive, "c", 5).expect("the file is written");
+    let [(first, _), (_, late), _] = ["a", "b", "c"].map(|path| parcel(path).expect("the link is made"));
+    assert_eq!(remove_expired(), Some(3600));
+
+    // While a program may read it, the file is deleted, but not yet for good.
+    let pin = drive.commits().hold();
+    store.clock.advance(SECOND);
+    team.shares().remove(&ann, &project, &first.id).expect("the link is withdrawn");
+    assert_eq!((remove_expired(), exists("a"), count(&team, &ann, &project)), (Some(0), false, 2));
+    drop(pin);
+    assert_eq!(remove_expired(), Some(3599));
+
+    write(&drive, "c", 6).expect("the file is changed");
+    store.clock.advance(3600 * SECOND);
+    assert_eq!((remove_expired(), refusal(open(&team, &late))), (None, ErrorKind::NotFound));
+    assert_eq!(["b", "c"].map(exists), [false, true], "a file that a user has changed stays");
+    assert!(drive.history().all_deleted(None, 10).expect("the history is readable").entries.is_empty());
+}
+
+#[test]
+fn the_parcel_of_an_editor_can_be_restored() {
+    let (team, store) = team();
+    let [ann, ben] = users(&team, ["ann", "ben"]);
+    let project = add_project(&team, &ann, "photos").id;
+    let drive = files(&team, &ann, &project);
+    set_role(&team, &ann, &project, "ben", Role::Editor).expect("the member is added");
+    make(&team, &ben, &project, &NewShare { parcel: Some(true), ..new("a") }).expect("the link is made");
+    store.clock.advance(3601 * SECOND);
+    assert_eq!(team.shares().remove_expired().expect("nothing fails"), None);
+    assert_eq!(drive.history().all_deleted(None, 10).expect("the history is readable").entries.len(), 1);
 }
 
 #[test]

@@ -122,8 +122,15 @@ impl CreateArgs {
             (_, true) => ShareKind::Both,
             _ => ShareKind::Read,
         };
-        let new =
-            json!(NewShare { path: path.to_owned(), kind: Some(kind), expires, password, downloads, files });
+        let new = json!(NewShare {
+            path: path.to_owned(),
+            kind: Some(kind),
+            expires,
+            password,
+            downloads,
+            files,
+            parcel: None
+        });
         let mut created = server.ask("POST", shares, Some(new))?;
         if let Some(password) = generated {
             created["generated_password"] = json!(password);

@@ -27,7 +27,7 @@ fn the_history_names_the_user_who_wrote() {
     };
     assert_eq!(author_after(created, b"1").as_deref(), Some("uid 1000"));
     let opened = world.mount.open(&ben, node.id, RDWR).expect("the file is opened");
-    // A reader is no author.
+    // A reader is not an author.
     world.mount.open(&anna, node.id, RDONLY).expect("the file is opened");
     assert_eq!(author_after(opened, b"2").as_deref(), Some("uid 1001"));
 }
