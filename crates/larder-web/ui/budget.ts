@@ -6,6 +6,9 @@ import type { Plugin, Rolldown } from "vite";
 /** The most that is loaded before the first rows, and by all pages together, in bytes after Brotli. */
 const firstMax = 45_000;
 const allMax = 150_000;
+/** Rooms have a limit of their own: their words and Argon2 alone take 8 KB, and few visits need them. */
+const roomsMax = 35_000;
+const ofRooms = /room/;
 /** Large libraries that only an open document loads. That for Markdown alone would take a tenth of all. */
 export const exempt = /pdf|highlight|markdown/;
 
@@ -19,9 +22,11 @@ export function budget(): Plugin {
       const sum = (names: Iterable<string>) =>
         [...names].reduce((sum, name) => sum + (bytes.get(name) ?? 0), 0);
       const first = sum(neededAtFirst(bundle));
-      const all = sum([...bytes.keys()].filter((name) => !exempt.test(name)));
+      const all = sum([...bytes.keys()].filter((name) => !exempt.test(name) && !ofRooms.test(name)));
+      const rooms = sum([...bytes.keys()].filter((name) => ofRooms.test(name)));
       console.log(`before the first rows: ${first} of ${firstMax} bytes; in all: ${all} of ${allMax}`);
-      if (first > firstMax || all > allMax)
+      console.log(`rooms: ${rooms} of ${roomsMax}`);
+      if (first > firstMax || all > allMax || rooms > roomsMax)
         this.error("the app is too large: load parts when they are needed");
     },
   };

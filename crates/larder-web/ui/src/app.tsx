@@ -23,6 +23,7 @@ import { loadLinks } from "./sharing/links";
 import { loadStars } from "./starred/stars";
 
 const LinkLogIn = lazy(() => import("./phone/link-log-in"));
+const RoomsPage = lazy(() => import("./rooms/rooms-page"));
 const PastPage = lazy(() => import("./past/past-page"));
 
 /** The pages besides Files, by the first step of their address. They are loaded when they are opened. */
@@ -32,6 +33,7 @@ const pages: Record<string, Component> = {
   links: lazy(() => import("./sharing/links-page")),
   phone: lazy(() => import("./phone/phone-page")),
   recent: lazy(() => import("./recent/recent-page")),
+  rooms: RoomsPage,
   search: lazy(() => import("./search/search-page")),
   server: lazy(() => import("./admin/server-page")),
   settings: lazy(() => import("./settings/settings-page")),
@@ -50,6 +52,9 @@ export function App() {
       <Switch>
         <Match when={me() !== undefined && address() && location.hash.includes("secret=")}>
           <LinkLogIn />
+        </Match>
+        <Match when={me() === null && address().steps[0] === "rooms"}>
+          <RoomsPage />
         </Match>
         <Match when={me() === null}>
           <LogInPage />

@@ -28,6 +28,7 @@ const texts = words({
     copy: "Copy to …",
     remove: "Delete",
     share: "Share …",
+    send: "Send …",
     star: "Add star",
     unstar: "Remove star",
     newFolder: "New folder",
@@ -49,6 +50,7 @@ const texts = words({
     copy: "Kopieren nach …",
     remove: "Löschen",
     share: "Teilen …",
+    send: "Senden …",
     star: "Mit Stern markieren",
     unstar: "Stern entfernen",
     newFolder: "Neuer Ordner",
@@ -64,6 +66,7 @@ const texts = words({
 });
 
 const newText = () => import("../documents/new-text");
+const rooms = () => import("../rooms/rooms-page");
 const shareDialog = () => import("../sharing/share-dialog");
 
 interface Page {
@@ -123,6 +126,9 @@ export function createCommands(page: Page) {
       const shared = { project: own, path: entry.path, name, isFolder };
       attempt(async () => (await shareDialog()).openShareDialog(shared));
     },
+    send(entry: Entry) {
+      attempt(async () => (await rooms()).openSendDialog(projectOf(entry, project()), entry));
+    },
     lookBack() {
       const { project, path } = folder.address();
       if (project) attempt(async () => (await import("../past/moments")).lookBack(project, path));
@@ -146,6 +152,7 @@ export function createCommands(page: Page) {
     const star = isStarred(projectOf(entry, project()), entry) ? texts().unstar : texts().star;
     const ofOne: Command[] = [
       { name: texts().share, icon: "people", key: "S", run: () => run.share(entry) },
+      { name: texts().send, icon: "send", run: () => run.send(entry) },
       { name: star, icon: "star", run: () => run.star(entry) },
     ];
     const changes: Command[] = [

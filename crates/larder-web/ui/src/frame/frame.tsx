@@ -29,6 +29,7 @@ const texts = words({
     recent: "Recent",
     starred: "Starred",
     links: "Links I shared",
+    rooms: "Rooms",
     own: "This account",
     devices: "Devices",
     phone: "Add a phone",
@@ -48,6 +49,7 @@ const texts = words({
     recent: "Zuletzt",
     starred: "Markiert",
     links: "Meine Links",
+    rooms: "Räume",
     own: "Dieses Konto",
     devices: "Geräte",
     phone: "Telefon hinzufügen",
@@ -84,6 +86,7 @@ export function Frame(props: { children: JSX.Element }) {
         <PageLink page="recent" icon="clock" name={texts().recent} />
         <PageLink page="starred" icon="star" name={texts().starred} />
         <PageLink page="links" icon="link" name={texts().links} />
+        <PageLink page="rooms" icon="send" name={texts().rooms} />
         <PageLink page="deleted" icon="trash" name={texts().deleted} />
         <h3 class="row">
           <span class="grow">{texts().projects}</span>

@@ -8,7 +8,7 @@ import { Card } from "../parts/card";
 import { Copied } from "../parts/copied";
 import { attempt } from "../parts/messages";
 import { me, server } from "../session/session";
-import QrCode from "../settings/qr";
+import QrCode, { isThisMachine } from "../settings/qr";
 import "../settings/settings.css";
 import { words } from "../words";
 import "./phone.css";
@@ -66,7 +66,7 @@ export default function PhonePage() {
         <h1>{texts().title}</h1>
       </header>
       <div class="body phones">
-        <Show when={/^(127\.[\d.]+|0\.0\.0\.0|\[::1\]|(.+\.)?localhost)$/.test(hostname)}>
+        <Show when={isThisMachine(address)}>
           <p class="strip-msg">{texts().local(hostname)}</p>
         </Show>
         <div class="cols">

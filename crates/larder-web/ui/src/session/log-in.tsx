@@ -1,6 +1,7 @@
 // The log-in, as a page of its own, or over the page if the session has ended.
 
 import { Show, createSignal } from "solid-js";
+import { follow, to } from "../address";
 import { Problem } from "../api/call";
 import { Brand } from "../parts/brand";
 import { Dialog } from "../parts/dialog";
@@ -19,6 +20,7 @@ const texts = words({
     wrong: "Name or password is wrong.",
     offline: "The server cannot be reached.",
     with: (provider: string) => `Log in with ${provider}`,
+    rooms: "Got a code? Receive files",
     ended: "You were logged out. Log in to go on where you were.",
     old: "This changes who can use your files. Log in once more, to show that it is you.",
   },
@@ -32,6 +34,7 @@ const texts = words({
     wrong: "Name oder Passwort ist falsch.",
     offline: "Der Server ist nicht erreichbar.",
     with: (provider) => `Mit ${provider} anmelden`,
+    rooms: "Du hast einen Code? Dateien empfangen",
     ended: "Du wurdest abgemeldet. Melde dich an, dann geht es weiter.",
     old: "Das ändert, wer an deine Dateien kommt. Melde dich noch einmal an, damit das niemand sonst tut.",
   },
@@ -44,6 +47,9 @@ export function LogInPage() {
         <Brand />
         <h1>{texts().title}</h1>
         <LogInForm />
+        <a href={to("rooms")} onClick={follow}>
+          {texts().rooms}
+        </a>
       </section>
     </main>
   );

@@ -30,27 +30,35 @@ export function hasFiles(event: DragEvent): boolean {
 
 /** Adds what was dropped or pasted to a folder. Must be called while the event is handled. */
 export function addFrom(transfer: DataTransfer, target: Target) {
-  const items = [...transfer.items].filter((item) => item.kind === "file");
-  const entries = items.map((item) => item.webkitGetAsEntry()).filter((entry) => entry !== null);
-  const files = entries.length > 0 ? [] : [...transfer.files];
+  const source = sourceOf(transfer);
   // Over plain HTTP, Chromium ends the page that asks for a handle.
-  const opened = (isSecureContext ? items : []).map((item) =>
+  const opened = [...(isSecureContext ? transfer.items : [])].map((item) =>
     (item as Reopenable).getAsFileSystemHandle?.().catch(() => null),
   );
   attempt(async () => {
     const handles = (await Promise.all(opened)).filter((handle) => handle != null);
-    await add({ files, entries, handles }, target);
+    await add({ ...source, handles }, target);
   });
+}
+
+/** Returns what was dropped or pasted. Must be called while the event is handled. */
+export function sourceOf(transfer: DataTransfer): Source {
+  const entries = [...transfer.items].map((item) => item.webkitGetAsEntry()).filter((one) => one !== null);
+  return { files: entries.length > 0 ? [] : [...transfer.files], entries, handles: [] };
 }
 
 /** Lets the user choose files, or a folder, and adds them. */
 export function choose(target: Target, kind: "files" | "folder") {
+  chooseSource(kind, (source) => attempt(() => add(source, target)));
+}
+
+/** Lets the user choose files, or a folder. */
+export function chooseSource(kind: "files" | "folder", onChosen: (source: Source) => void) {
   const input = document.createElement("input");
   input.type = "file";
   input.multiple = true;
   input.webkitdirectory = kind === "folder";
-  input.onchange = () =>
-    attempt(() => add({ files: [...(input.files ?? [])], entries: [], handles: [] }, target));
+  input.onchange = () => onChosen({ files: [...(input.files ?? [])], entries: [], handles: [] });
   input.click();
 }
 

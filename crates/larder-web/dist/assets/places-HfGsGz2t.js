@@ -1,1 +1,0 @@
-import{$ as e,Wt as t,ft as n,kt as r,mt as i,qt as a}from"./index-WWhEbivT.js";function o(e){return r(e.project)?.name??e.project}function s(e){let t=i(n(e.path)).split(`/`).filter(Boolean);return[o(e),...t].join(` › `)}function c(r){r.type===`folder`?t(a(o(r),r.path)):e(a(o(r),n(r.path)),r.name)}function l(e){t(a(o(e),n(e.path)))}export{s as n,l as r,c as t};
