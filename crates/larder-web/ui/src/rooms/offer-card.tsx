@@ -138,6 +138,9 @@ function Incoming(props: OfferProps) {
     initialValue: undefined,
   });
   const isForged = () => inspected.latest?.isSigned === false && Boolean(props.offer.signature);
+  // An offer for all can be accepted again after something has gone wrong.
+  const hasGoneWrong = () => isOver(own()!) && own()!.status !== "completed";
+  const canAccept = () => !isOver(props.offer) && (!own() || hasGoneWrong());
   const [isBusy, setBusy] = createSignal(false);
   const writable = () => projects().find(({ role }) => role !== "viewer");
   let buttons!: HTMLDivElement;
@@ -179,10 +182,15 @@ function Incoming(props: OfferProps) {
       <Show when={!own() && isOver(props.offer)}>
         <p class="dim">{texts().withdrawn}</p>
       </Show>
-      <Show when={!own() && !isOver(props.offer)}>
+      <Show when={canAccept()}>
         <FileList files={inspected.latest?.files ?? []} />
         <div class="row wrap answers" ref={buttons}>
-          <button class="btn cta" disabled={isBusy() || isForged()} onClick={() => take()}>
+          <button
+            class="btn"
+            classList={{ cta: !own() }}
+            disabled={isBusy() || isForged()}
+            onClick={() => take()}
+          >
             <Icon name="download" />
             {props.offer.file_count ? texts().zip : texts().download}
           </button>
@@ -191,7 +199,7 @@ function Incoming(props: OfferProps) {
               {texts().save}
             </button>
           </Show>
-          <button class="btn quiet" disabled={isBusy()} onClick={reject}>
+          <button class="btn quiet" hidden={Boolean(own())} disabled={isBusy()} onClick={reject}>
             {texts().reject}
           </button>
         </div>

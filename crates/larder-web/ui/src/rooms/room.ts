@@ -11,8 +11,8 @@ import type { Message, Participant, Transfer } from "./messages";
 
 const retryMin = 500;
 const retryMax = 5000;
-/** How often a room that has gone is asked for: after a restart, its creator may open it again. */
-const missesMax = 8;
+/** How often a room is asked for after the server was away. Its creator may open it again meanwhile. */
+const missesMax = 6;
 /** How many numbers are tried for a new room. */
 const numbersMax = 5;
 
@@ -95,8 +95,10 @@ export async function rename(name: string) {
 /** Leaves the room. With `forAll`, its creator ends it. */
 export async function leaveRoom(forAll = false) {
   const left = room();
-  if (left && forAll) await call("DELETE", ofRoom(left), { headers: { "Larder-Room": left.token } });
   enter(undefined);
+  if (!left || !forAll) return;
+  sessionStorage.removeItem(`room ${left.code.room}`);
+  await call("DELETE", ofRoom(left), { headers: { "Larder-Room": left.token } });
 }
 
 function enter(next: Room | undefined) {
@@ -110,13 +112,14 @@ function enter(next: Room | undefined) {
 }
 
 /** The cookie makes this browser the same participant as before. */
-async function join(wanted: Keys & { code: Code }): Promise<Room> {
+async function join(wanted: Keys & { code: Code; token?: string }): Promise<Room> {
   const { code, proof } = wanted;
   // The same proof opens the same room again.
   if (isCreator(wanted)) await call("POST", "/api/rooms", { body: { room_id: code.room, proof } });
   const name = me() ? "" : (localStorage.getItem("guest-name") ?? deviceName());
   const joined = await call<{ participant_id: string; token: string }>("POST", ofRoom(wanted, "join"), {
     body: { proof, name },
+    headers: wanted.token ? { "Larder-Room": wanted.token } : {},
     isLogIn: true,
   });
   return Object.assign(wanted, { self: joined.participant_id, token: joined.token });
@@ -142,7 +145,7 @@ async function reconnect(own: Room) {
   socket = undefined;
   last?.close();
   setConnection("lost");
-  for (let wait = retryMin, misses = 0; misses < missesMax; wait = Math.min(wait * 2, retryMax)) {
+  for (let wait = retryMin, tries = 1; tries > 0; wait = Math.min(wait * 2, retryMax)) {
     await new Promise((resolve) => setTimeout(resolve, wait));
     if (room() !== own) return;
     const problem = await join(own).then(
@@ -151,7 +154,7 @@ async function reconnect(own: Room) {
     );
     if (room() !== own) return;
     if (!problem) return connect(own);
-    if (problem.status >= 400 && problem.status < 500) misses += 1;
+    tries = problem.status === 404 ? tries - 1 : missesMax;
   }
   setConnection("ended");
 }

@@ -233,8 +233,9 @@ function LeaveButton() {
   const ends = () => isCreator(room()!);
   const name = () => (ends() ? texts().end : texts().leave);
   async function run() {
-    await leaveRoom(ends());
+    const left = leaveRoom(ends());
     go(to("rooms"), { replace: true });
+    await left;
   }
   function ask() {
     if (!ends() && !isNeeded()) return attempt(run);

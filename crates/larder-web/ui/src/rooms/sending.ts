@@ -31,11 +31,13 @@ const texts = words({
 });
 
 interface Offer {
-  /** What the server was sent. It gets it again if it has forgotten it. */
+  /** What the server was sent. It gets it again after a lost connection. */
   body: object;
   /** Absent if the server has the content. */
   content?: Content;
   isHashed?: boolean;
+  /** True if all its transfers had ended when the server last reported on them. */
+  isOver?: boolean;
 }
 
 /** What this page offers, by the ids of the offers. */
@@ -55,35 +57,39 @@ export function offerFiles(source: Source, receiver?: string) {
     const content = await contentOf(source);
     if (!content) return;
     await needRoom();
-    const { sign, self } = room()!;
     // The id ends with this, so nothing has to be stored to know the same files after a reload.
-    const mark = sign(["content", ...content.facts]).slice(0, 16);
-    const earlier = state.transfers.find(
-      (one) =>
-        one.sender_id === self && !isOver(one) && one.offer_id.endsWith(mark) && !offered(one.offer_id),
+    const mark = room()!
+      .sign(["content", ...content.facts])
+      .slice(0, 16);
+    const earlier = state.transfers.findLast(
+      ({ sender_id, transfer_id: id, offer_id }) =>
+        sender_id === room()!.self && id === offer_id && id.endsWith(mark) && !offered(id),
     );
-    const id = earlier?.offer_id ?? randomDigits(8) + mark;
-    const { files, file } = content;
-    const about = {
-      filename: earlier?.filename ?? content.name,
-      file_size: content.size,
-      chunk_size: chunkBytes,
-    };
-    const receiver_id = earlier ? earlier.receiver_id : receiver;
-    const signature = sign(offerFields(id, about, false, files));
-    const body = {
-      ...about,
-      transfer_id: id,
-      mime_type: file?.type || undefined,
-      receiver_id,
-      files,
-      signature,
-    };
-    if (!earlier) await callRoom("POST", ["offer"], body);
-    keep(id, { body, content });
+    const isSame = earlier && (!receiver || receiver === earlier.receiver_id);
+    // The same offer begins again what a timeout has ended, but not what a person has.
+    if (!isSame || isOver(await post(content, earlier)))
+      await post(content, {
+        offer_id: randomDigits(8) + mark,
+        filename: content.name,
+        receiver_id: receiver,
+      });
     state.transfers.forEach(follow);
     sendRequested();
   });
+}
+
+async function post(
+  content: Content,
+  as: { offer_id: string; filename: string; receiver_id?: string | null },
+) {
+  const { offer_id: id, filename, receiver_id } = as;
+  const { files, size: file_size } = content;
+  const about = { transfer_id: id, filename, file_size, chunk_size: chunkBytes, receiver_id, files };
+  const signature = room()!.sign(offerFields(id, about, false, files));
+  const body = { ...about, mime_type: content.file?.type || undefined, signature };
+  const offer = await callRoom<Transfer>("POST", ["offer"], body);
+  keep(id, { body, content });
+  return offer;
 }
 
 /** Offers a file or folder of a project to all. With `stays`, it is still there when this page has left. */
@@ -120,13 +126,13 @@ function keep(id: string, offer: Offer | undefined) {
 
 /** Requests wait here for a connection, or until the sender has chosen the file again. */
 let requested: PieceRequest[] = [];
-let sending = 0;
+const sending = new Set<PieceRequest>();
 /** False until a new socket has said what the server knows. */
 let isCurrent = false;
 
 onMessage((message) => {
   if (message.type === "FILE_SHARE_REQUEST") {
-    requested.push(message);
+    if (!requested.some((one) => isSamePiece(one, message))) requested.push(message);
     sendRequested();
   } else if (message.type === "ROOM_STATE") {
     if (!isCurrent) offerAgain();
@@ -137,24 +143,24 @@ onMessage((message) => {
   }
 });
 
-/** A server that was started again knows no offers. */
+function isSamePiece(one: PieceRequest, other: PieceRequest): boolean {
+  return one.transfer_id === other.transfer_id && one.first_chunk === other.first_chunk;
+}
+
+/** The server may have been started again, or have given up waiting for this page. */
 function offerAgain() {
-  for (const [id, offer] of Object.entries(offers())) {
-    if (!offer || state.transfers.some((one) => one.offer_id === id)) continue;
-    offer.isHashed = false;
-    attempt(() => callRoom("POST", ["offer"], offer.body));
-  }
+  for (const offer of Object.values(offers()))
+    if (offer && !offer.isOver) attempt(() => callRoom("POST", ["offer"], offer.body));
 }
 
 function follow(transfer: Transfer) {
   const id = transfer.offer_id;
   const offer = offers()[id];
   if (!offer) return;
-  if (state.transfers.every((one) => one.offer_id !== id || isOver(one)) && !awaitsHash(transfer))
-    keep(id, undefined);
-  else if (awaitsHash(transfer) && offer.content && !offer.isHashed) {
+  offer.isOver = state.transfers.every((one) => one.offer_id !== id || isOver(one));
+  if (awaitsHash(transfer) && offer.content && !offer.isHashed) {
     offer.isHashed = true;
-    void sendHash(id, offer.content);
+    void sendHash(id, offer, offer.content);
   }
 }
 
@@ -163,30 +169,33 @@ function awaitsHash(transfer: Transfer): boolean {
   return transfer.verifies && !transfer.file_hash && (!isOver(transfer) || transfer.status === "completed");
 }
 
-async function sendHash(id: string, content: Content) {
+async function sendHash(id: string, offer: Offer, content: Content) {
   const hash = new Blake3();
-  try {
-    for (let at = 0; at < content.size && offered(id); at += hashStepBytes)
+  for (let at = 0; at < content.size; at += hashStepBytes) {
+    if (!state.transfers.some((one) => one.offer_id === id && awaitsHash(one)))
+      return (offer.isHashed = false);
+    try {
       await withBytes(content.slice(at, at + hashStepBytes), (bytes) => hash.update(bytes));
-  } catch {
-    return giveUp(id, texts().changed(content.name));
+    } catch {
+      return giveUp(id, content);
+    }
   }
-  const offer = offers()[id];
-  if (!offer) return;
   const file_hash = hash.digits();
-  const added = { transfer_id: id, file_hash, hash_signature: room()!.sign(["hash", id, file_hash]) };
+  const added = { transfer_id: id, file_hash, hash_signature: room()?.sign(["hash", id, file_hash]) };
+  // If this gets lost, it is sent with the offer.
   offer.body = { ...offer.body, ...added };
-  await callRoom("POST", ["offer"], added).catch(() => (offer.isHashed = false));
+  if (offered(id)) await callRoom("POST", ["offer"], added).catch(() => {});
 }
 
-function giveUp(id: string, why: string) {
-  reportProblem(new Error(why));
+function giveUp(id: string, content: Content) {
+  if (!offered(id)) return;
+  reportProblem(new Error(texts().changed(content.name)));
   keep(id, undefined);
-  for (const one of state.transfers) if (one.offer_id === id && !isOver(one)) cancelQuietly(one);
+  fail(id, "the file was changed or removed while it was sent");
 }
 
-function cancelQuietly(transfer: Transfer) {
-  callRoom("DELETE", [transfer.transfer_id]).catch(() => {});
+function fail(transferId: string, error: string) {
+  callRoom("POST", [transferId, "progress"], { error }).catch(() => {});
 }
 
 /** Returns true if the receiver knows the code. Clients that do not sign at all are not served. */
@@ -197,23 +206,29 @@ export function isAcceptSigned(transfer: Transfer): boolean {
 function sendRequested() {
   requested = requested.filter((request) => {
     const transfer = state.transfers.find((one) => one.transfer_id === request.transfer_id);
-    if (transfer && isOver(transfer)) return false;
+    // The last bytes of a completed one may have got lost.
+    if (transfer && isOver(transfer) && transfer.status !== "completed") return false;
     const content = transfer && offered(transfer.offer_id);
-    if (!content || sending >= requestsMax) return true;
+    // On a slow line, the server asks again for what is still on its way.
+    const isBusy = sending.size >= requestsMax || [...sending].some((one) => isSamePiece(one, request));
+    if (!content || isBusy) return true;
     if (!isAcceptSigned(transfer)) {
       reportProblem(new Error(texts().forged(content.name)));
-      cancelQuietly(transfer);
+      fail(transfer.transfer_id, "the answer to the offer is not signed with the code");
       return false;
     }
-    sending += 1;
+    sending.add(request);
     sendPiece(request, content)
-      .catch(() => giveUp(transfer.offer_id, texts().changed(content.name)))
-      .finally(() => ((sending -= 1), sendRequested()));
+      .then(
+        (hasArrived) => (requested = requested.filter((one) => !hasArrived || !isSamePiece(one, request))),
+      )
+      .catch(() => giveUp(transfer.offer_id, content))
+      .finally(() => (sending.delete(request), sendRequested()));
     return false;
   });
 }
 
-/** Throws if the file cannot be read. After other failures, the server requests the piece again. */
+/** Returns true if it has arrived; otherwise the server requests it again. Throws if it cannot be read. */
 async function sendPiece({ transfer_id, first_chunk, chunks }: PieceRequest, content: Content) {
   const own = room()!;
   // The browser reads the body by itself: it does not pass through the memory of the page.
@@ -226,9 +241,10 @@ async function sendPiece({ transfer_id, first_chunk, chunks }: PieceRequest, con
       // A file that has changed only seems to be a lost connection.
       () => withBytes(body, () => 503),
     );
-    if (status < 500 && status !== 429) return;
+    if (status < 500 && status !== 429) return status === 204;
     await new Promise((resolve) => setTimeout(resolve, retryAfter * tried));
   }
+  return false;
 }
 
 /** Only pages with HTTPS have SHA-256. Source: RFC 9530. */
