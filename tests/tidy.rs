@@ -32,7 +32,7 @@ const FN_NAME_MAX: usize = 60;
 const FOLDER_FILES_MAX: usize = 20;
 
 /// Ranks of the crates. A crate may use only crates of lower ranks.
-const RANKS: [(&str, u8); 20] = [
+const RANKS: [(&str, u8); 21] = [
     ("larder-core", 0),
     ("larder-gate", 1),
     ("larder-pages", 1),
@@ -42,6 +42,7 @@ const RANKS: [(&str, u8); 20] = [
     ("larder-thumbnails", 1),
     ("larder-drive", 2),
     ("larder-messages", 2),
+    ("larder-rooms", 3),
     ("larder-sync", 3),
     ("larder-team", 3),
     ("larder-fuse", 4),

@@ -5,7 +5,7 @@ use super::archives;
 use super::auth::basic::Auth;
 use super::auth::rates::RequestRates;
 use super::auth::refusal::{Refusal, refused};
-use super::auth::{body, cookie, device_token, sender, session};
+use super::auth::{body, cookie, device_token, rooms, sender, session};
 use super::browser::{self, RequestGuard};
 use super::connection_account::ConnectionAccount;
 use super::counts::HttpCounts;
@@ -23,10 +23,13 @@ use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use larder_api::{Api, BodyError, SessionCookie, UnknownClient, without_secrets};
+use larder_api::{
+    AcceptedCredentials, Api, AuthError, BodyError, Failure, SessionCookie, UnknownClient, without_secrets,
+};
 use larder_core::{Error, ErrorKind};
 use larder_device_api::DeviceApi;
-use larder_rest::{Rest, carries_files, takes_password};
+use larder_rest::{Rest, RoomToken, carries_files, takes_password};
+use larder_rooms::Participant;
 use larder_team::Caller;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -78,6 +81,7 @@ impl Web {
         let client = self.guard.receive(&mut request, peer);
         let id = new_request_id();
         request.headers_mut().insert(REQUEST_ID, id.clone());
+        rooms::turn(&mut request);
         let method = request.method().clone();
         let path = request.uri().path();
         let is_file = is_below(path, "/dav") || is_below(path, "/remote.php");
@@ -132,6 +136,8 @@ impl Web {
         let path = request.uri().path();
         if path == LOG_IN && request.method() == Method::POST {
             Box::pin(self.log_in(request, None, client, connection)).await
+        } else if let Some(room) = rooms::room_of(path).map(str::to_owned) {
+            Box::pin(self.room(request, &room, client, connection)).await
         } else if is_below(path, "/api") {
             let base = BasePath::from_request(request.extensions()).to_owned();
             tus::with_address_below(self.api(request, client, connection).await, &base)
@@ -246,6 +252,77 @@ impl Web {
             None => sender::caller(&self.auth, request.headers(), client.address).await,
         };
         self.call_api(request, caller, client, connection).await
+    }
+
+    /// Answers a request about a room. A wrong code counts like a wrong password.
+    async fn room(
+        &self,
+        mut request: Request<RequestBody>,
+        room: &str,
+        client: Client,
+        connection: &ConnectionAccount,
+    ) -> Response {
+        if room.contains('%') {
+            // Another spelling would get other attempts.
+            return Failure::invalid("room_id", "expected no escapes").into_response().map(Body::new);
+        }
+        let is_secure = self.guard.is_secure(client, request.headers());
+        let token = rooms::token(&request, room, is_secure);
+        let participant = token.as_ref().and_then(|token| self.rest.rooms().with_token(room, &token.secret));
+        if let Some(token) = token {
+            request.extensions_mut().insert(token);
+        }
+        // After a restart of the server, receivers try a right code until the room is open again.
+        let is_guess = rooms::is_join(&request) && self.rest.rooms().creator(room).is_some();
+        let attempt = match is_guess.then(|| self.auth.begin(&format!("room {room}"), client.address)) {
+            Some(Err(refusal)) => return self.refuse_call(&refusal, client.address),
+            attempt => attempt.and_then(Result::ok),
+        };
+        let is_logged_in = request.headers().contains_key(header::AUTHORIZATION)
+            || matches!(self.session(&request, client), Some(Ok(_)));
+        let mut response = match participant.filter(|_| !is_logged_in) {
+            Some(participant) => self.call_in_room(request, &participant, client, connection).await,
+            None => self.api(request, client, connection).await,
+        };
+        if let Some(attempt) = attempt {
+            // Only a log-in makes an address a known one.
+            let is_wrong = response.status() == StatusCode::NOT_FOUND;
+            self.auth.end::<()>(attempt, &Err(if is_wrong { Refusal::Unknown } else { Refusal::Busy }));
+        }
+        if let Some(RoomToken { secret, .. }) = response.extensions_mut().remove() {
+            response.headers_mut().append(header::SET_COOKIE, cookie::set_room(room, &secret, is_secure));
+        }
+        response
+    }
+
+    /// Passes on a request whose only credential is the token of a participant. The limits are those of a
+    /// user, not those of strangers.
+    async fn call_in_room(
+        &self,
+        mut request: Request<RequestBody>,
+        participant: &Participant,
+        client: Client,
+        connection: &ConnectionAccount,
+    ) -> Response {
+        let (account, check) = participant.account();
+        let counted = match connection.charge_to(account, None) {
+            Ok(()) if carries_files(request.uri().path()) => self.rates.delay_file_user(account).await,
+            charged => charged.and_then(|()| self.rates.count_user(account)),
+        };
+        if let Err(refusal) = counted {
+            return self.refuse_call(&refusal, client.address);
+        }
+        connection.access.depend_on(check.clone());
+        let unknown = UnknownClient(described(client.address, request.headers()));
+        request.extensions_mut().insert(unknown);
+        self.rest.handle(request.map(larder_api::incoming), Err(AuthError::Unknown)).await.map(Body::new)
+    }
+
+    /// Returns the problem for a call that does not reach the API.
+    fn refuse_call(&self, refusal: &Refusal, address: IpAddr) -> Response {
+        self.note(refusal, address);
+        let failure = Failure::refused(device_token::refusal(refusal), AcceptedCredentials::Either);
+        failure.into_response().map(Body::new)
     }
 
     /// Answers a request whose body has the credentials: a log-in, or a change in a `session`.

@@ -18,6 +18,10 @@ pub const ROOM_PIECE_MAX_BYTES: u64 = 1 << 20;
 pub const ROOM_SEAL_BYTES: u64 = 40;
 /// The most entries in the list of an offer.
 pub const ROOM_FILES_MAX: usize = 100_000;
+/// The error of a transfer whose sender was away for too long. The same offer lets it go on.
+pub const ROOM_SENDER_LEFT: &str = "the sender has left";
+/// The error of a transfer in which nothing has moved for too long. The same offer lets it go on.
+pub const ROOM_NO_ACTIVITY: &str = "no activity";
 
 /// A room to open.
 #[derive(Serialize, Deserialize, ToSchema)]

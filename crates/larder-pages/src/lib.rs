@@ -8,6 +8,8 @@
 //!
 //! Sources: W3C Content Security Policy Level 3 § 6, W3C Trusted Types.
 
+pub mod ranges;
+
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use larder_core::name_text;
 
@@ -141,6 +143,16 @@ pub fn dispose(headers: &mut HeaderMap, media: &str) {
     if !is_passive(media) {
         headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
     }
+}
+
+/// Returns the Content-Disposition of a download with this name. Programs that do not know the second form of
+/// the name take the first one. Source: RFC 6266 § 4.3 and appendix D.
+pub fn attachment(name: &str) -> HeaderValue {
+    let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || "-_. ".contains(*letter);
+    let simple: String = name.chars().map(|letter| if is_plain(&letter) { letter } else { '_' }).collect();
+    let exact = larder_core::percent::encoded(name);
+    let text = format!("attachment; filename=\"{simple}\"; filename*=UTF-8''{exact}");
+    HeaderValue::try_from(text).expect("both forms have plain letters only")
 }
 
 /// Returns true if a browser shows this media type without running anything. SVG and all other XML

@@ -1,7 +1,10 @@
 //! The access rules of endpoints, and how the description of the API shows them. `endpoint` checks them.
 
+use crate::call::ApiCall;
 use larder_api::AcceptedCredentials;
-use larder_team::ProjectAction;
+use larder_core::{Error, Result};
+use larder_rooms::{Participant, not_joined};
+use larder_team::{ProjectAction, Scopes};
 use serde_json::{Value, json};
 
 /// The access rule of an endpoint. It is checked before the handler runs.
@@ -20,6 +23,12 @@ pub(crate) enum Access {
     Writer,
     /// Every user, and strangers, if the path names an invitation that has not ended.
     Invited,
+    /// Every user, with any credentials, because the call reaches no project.
+    Sender,
+    /// The participants of the room that the path names: users, and guests with their token.
+    Participant,
+    /// The user who has opened that room.
+    RoomCreator,
     /// Every user who has logged in with the password, also in a session.
     Own,
     /// Every user who is there: see [`Callers::check_presence`](larder_team::Callers::check_presence).
@@ -54,6 +63,9 @@ impl Access {
             }
             Access::Writer => "Owners and editors of the project that gets the file.",
             Access::Invited => "Everyone who has the invitation, also without logging in.",
+            Access::Sender => "Every user.",
+            Access::Participant => "Participants of the room. A user who has joined needs no token.",
+            Access::RoomCreator => "The user who has opened the room.",
             Access::Own => "Every user, with the password or in a session. Tokens are refused.",
             Access::Present => {
                 "Every user, with the password or in a session of the last 10 minutes. Tokens are refused."
@@ -87,6 +99,9 @@ impl Access {
         match self {
             Access::Open => json!([]),
             Access::Invited => json!([{}, { "password": [] }, { "token": [] }, { "session": [] }]),
+            Access::Participant | Access::RoomCreator => {
+                json!([{ "room": [] }, { "password": [] }, { "token": [] }, { "session": [] }])
+            }
             _ if self.needs_presence() || matches!(self, Access::Own | Access::Password) => {
                 json!([{ "password": [] }, { "session": [] }])
             }
@@ -118,7 +133,43 @@ impl Access {
                 | Access::Token
                 | Access::Invited
                 | Access::Writer
+                | Access::Sender
+                | Access::Participant
+                | Access::RoomCreator
                 | Access::Project(ProjectAction::Describe | ProjectAction::Read | ProjectAction::Write)
         )
     }
+}
+
+/// Returns the participant who makes a call: the one with its token, or else the first one of its user.
+///
+/// # Errors
+/// `NotFound` for all others, whether or not the room is open.
+pub(crate) fn participant(call: &ApiCall) -> Result<Participant> {
+    let rooms = call.api.as_ref().ok_or_else(not_joined)?.rooms();
+    let room_id = call.param("room_id");
+    let found = match &call.room_token {
+        Some(token) => rooms.with_token(room_id, &token.secret),
+        None => speaker(call).and_then(|user| rooms.of_user(room_id, user)),
+    };
+    found.ok_or_else(not_joined)
+}
+
+/// Returns the user of a call whose credentials are enough to act for all that this user has begun in rooms.
+fn speaker(call: &ApiCall) -> Option<&str> {
+    let caller = call.caller.as_ref().filter(|caller| caller.only.is_none() && caller.scopes != Scopes::Read);
+    caller.map(|caller| caller.user.as_str())
+}
+
+/// Checks that the caller has opened the room.
+///
+/// # Errors
+/// `Denied` for other participants; `NotFound` for all others.
+pub(crate) fn must_be_creator(call: &ApiCall) -> Result<()> {
+    let creator = call.api.as_ref().and_then(|rest| rest.rooms().creator(call.param("room_id")));
+    let creator = creator.ok_or_else(not_joined)?;
+    if speaker(call) == Some(&creator) || participant(call)?.user() == Some(&creator) {
+        return Ok(());
+    }
+    Err(Error::denied("only the user who has opened the room may end it"))
 }

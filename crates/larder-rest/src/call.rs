@@ -43,6 +43,16 @@ impl EarlierSecrets {
     }
 }
 
+/// The token of a participant. The server above this API reads and writes the cookies. In the extensions of a
+/// request, this is the token that came with it. In those of a response, it is the one for the cookie.
+#[derive(Clone)]
+pub struct RoomToken {
+    /// The token.
+    pub secret: String,
+    /// True if it is in a cookie, so that the client is a browser.
+    pub is_cookie: bool,
+}
+
 /// A call that its caller may make.
 pub(crate) struct ApiCall {
     /// The people of the server.
@@ -55,6 +65,8 @@ pub(crate) struct ApiCall {
     pub(crate) client: Option<Arc<RequestClient>>,
     /// The secrets of earlier log-ins.
     pub(crate) earlier: EarlierSecrets,
+    /// The token of a participant of a room.
+    pub(crate) room_token: Option<RoomToken>,
     /// The requested URL.
     pub(crate) uri: Uri,
     /// The variable parts of the path, with their names.

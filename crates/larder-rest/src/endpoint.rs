@@ -1,6 +1,6 @@
 //! The definition of an endpoint: its address, access rule, request, response and handler.
 
-use crate::access::Access;
+use crate::access::{self, Access};
 use crate::call::ApiCall;
 use crate::files::drive_call::DriveCall;
 use crate::parameters::Parameter;
@@ -42,6 +42,8 @@ pub(crate) enum Returns {
     File(SchemaOf),
     /// The description of the API.
     Document,
+    /// Bytes, or a range of them.
+    Content,
     /// A zip archive.
     Archive,
     /// A page for browsers.
@@ -204,6 +206,11 @@ impl Endpoint {
         Self { returns: Returns::File(schema_of::<T>), ..self }
     }
 
+    /// Says that it returns bytes, or a range of them.
+    pub(crate) const fn returns_content(self) -> Self {
+        Self { returns: Returns::Content, ..self }
+    }
+
     /// Says that it returns a zip archive.
     pub(crate) const fn returns_archive(self) -> Self {
         Self { returns: Returns::Archive, ..self }
@@ -244,9 +251,11 @@ impl Endpoint {
         Self { on_drive: Some(run), ..self }
     }
 
-    /// Returns true if the endpoint accepts an Idempotency-Key, as all do that create something.
+    /// Returns true if the endpoint accepts an Idempotency-Key, as all do that create something outside of
+    /// rooms.
     pub(crate) fn accepts_key(&self) -> bool {
-        self.is_repeatable || matches!(self.returns, Returns::One(201, _))
+        self.is_repeatable
+            || (matches!(self.returns, Returns::One(201, _)) && !self.path.starts_with("/api/rooms"))
     }
 
     /// Returns true if a request with this method calls the endpoint.
@@ -269,9 +278,15 @@ impl Endpoint {
     /// 401 and 403; 404 for a project that the caller may not learn of, and for an unknown invitation; errors
     /// of the catalog.
     pub(crate) fn authorize(&self, call: &ApiCall) -> Result<(), Failure> {
-        if self.access == Access::Open {
-            return Ok(());
+        match self.access {
+            Access::Open => Ok(()),
+            Access::Participant => Ok(access::participant(call).map(drop)?),
+            Access::RoomCreator => Ok(access::must_be_creator(call)?),
+            _ => self.authorize_user(call),
         }
+    }
+
+    fn authorize_user(&self, call: &ApiCall) -> Result<(), Failure> {
         if self.access == Access::Invited {
             call.team.invites().check(call.param("token"))?;
             if call.caller.is_none() {
@@ -281,7 +296,9 @@ impl Endpoint {
         let caller = call.by()?;
         let is_admin = caller.is_admin() && caller.scopes == Scopes::Admin;
         let refusal = match self.access {
-            Access::Open | Access::Present => None,
+            Access::Open | Access::Present | Access::Sender | Access::Participant | Access::RoomCreator => {
+                None
+            }
             Access::User if self.method == "GET" => None,
             Access::User | Access::Invited => {
                 caller.must_manage_own()?;

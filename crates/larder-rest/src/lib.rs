@@ -8,6 +8,7 @@
 //!   body while it arrives get what is in `streamed`. `append_locks` says which request appends to an upload.
 //! - `create`, `change` and `page` do what many handlers need: create something once, change what the client
 //!   has read, and return a list in pages.
+//! - `rooms` has the calls, the socket and the content of rooms.
 //! - `events` reads and describes what happens in projects. `values` has forms that many answers share.
 //! - `jobs` lets long changes go on after their request.
 //! - `server` describes the server to strangers, and its health to admins.
@@ -39,6 +40,7 @@ mod parameters;
 mod people;
 mod projects;
 mod reply;
+mod rooms;
 mod server;
 mod streamed;
 mod sync;
@@ -47,7 +49,7 @@ mod transfers;
 mod uploads;
 mod values;
 
-pub use call::REPLACES;
+pub use call::{REPLACES, RoomToken};
 pub use files::archives::ChosenFiles;
 pub use files::drive_call::MountUser;
 pub use files::past::requested_state;
@@ -71,6 +73,7 @@ use larder_api::{Api, AuthError, Body, Failure, Incoming, Query, SessionCookie, 
 use larder_core::Error;
 use larder_drive::{Actor, Drive};
 use larder_gate::Coding;
+use larder_rooms::{RoomLimits, Rooms};
 use larder_team::{Caller, ProjectAction, Team};
 use lookup::EndpointMatch;
 use reply::{Outcome, Reply};
@@ -108,6 +111,8 @@ pub struct RestParts {
     pub user_limiter: Option<UserLimiter>,
     /// The health of the server; `None` if the program does not watch it.
     pub health: Option<HealthSource>,
+    /// The limits of rooms.
+    pub rooms: RoomLimits,
 }
 
 /// Serves the REST API over HTTP. Clones share all state.
@@ -125,12 +130,14 @@ struct RestState {
     jobs: jobs::Jobs,
     /// The pages of events that members share.
     pages: events::SharedPages,
+    rooms: rooms::ServedRooms,
 }
 
 impl Rest {
     /// Creates the API.
     pub fn new(api: Api, parts: RestParts) -> Self {
         Self(Arc::new(RestState {
+            rooms: rooms::ServedRooms::new(&api, parts.rooms.clone()),
             api,
             parts,
             append_locks: Arc::default(),
@@ -138,6 +145,11 @@ impl Rest {
             jobs: Default::default(),
             pages: Default::default(),
         }))
+    }
+
+    /// Returns the rooms.
+    pub fn rooms(&self) -> &Rooms {
+        &self.0.rooms.all
     }
 
     /// Returns the files of an archive that a client has requested, or `None` if it is not known any more.
@@ -172,6 +184,7 @@ impl Rest {
         // A user with a wrong password, or with a session that has ended, must not get a second account.
         let is_stranger =
             !head.headers.contains_key(AUTHORIZATION) && head.extensions.get::<SessionCookie>().is_none();
+        let is_of_room = matches!(endpoint.access, Access::Participant | Access::RoomCreator);
         let caller = match caller {
             Ok(caller) => Some(caller),
             // Open endpoints refuse cross-site requests and clients over the rate limit, too.
@@ -179,6 +192,7 @@ impl Rest {
                 return Err(Failure::refused(refusal, endpoint.access.credentials()));
             }
             Err(_) if endpoint.access == Access::Open => None,
+            Err(_) if is_of_room && !head.headers.contains_key(AUTHORIZATION) => None,
             Err(_) if endpoint.access == Access::Invited && is_stranger => None,
             Err(refusal) => return Err(Failure::refused(refusal, endpoint.access.credentials())),
         };
@@ -190,6 +204,7 @@ impl Rest {
             caller,
             client,
             earlier: EarlierSecrets::from_request(head),
+            room_token: head.extensions.get().cloned(),
             uri,
             params,
             body: Vec::new(),
@@ -208,12 +223,17 @@ impl Rest {
         let (endpoint, call) = self.call(head, caller)?;
         let lane = match &call.caller {
             Some(caller) => self.0.api.lane(caller),
-            None => self.0.api.gate().lane(""),
+            None => {
+                self.0.api.gate().lane(access::participant(&call).as_ref().map_or("", |own| own.account().0))
+            }
         };
         // First of all, so that no stranger can make the server read a body.
         let authorize = move || admit(endpoint, &call).map(|()| call);
         let mut call = lane.call(authorize).await?;
         if matches!(endpoint.returns, Returns::Socket) {
+            if endpoint.access == Access::Participant {
+                return rooms::socket::open(call, lane, head);
+            }
             return files::follow(call, &lane, head).await;
         }
         let bytes = match endpoint.run {
@@ -231,7 +251,9 @@ impl Rest {
                 let headers = head.headers.clone();
                 let call = Arc::new(call);
                 let append_locks = self.0.append_locks.clone();
-                return run(StreamedCall { call, headers, body, lane, append_locks, _room: room }).await;
+                let method = head.method.clone();
+                return run(StreamedCall { call, method, headers, body, lane, append_locks, _room: room })
+                    .await;
             }
         };
         if endpoint.takes.is_some() && !body.is_end_stream() {
@@ -285,6 +307,7 @@ impl RestCall {
             caller: Some(by),
             client: None,
             earlier: EarlierSecrets::default(),
+            room_token: None,
             uri,
             params,
             body,

@@ -40,6 +40,12 @@ pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
                     "scheme": "bearer",
                     "description": "The token of a device, or an app password",
                 },
+                "room": {
+                    "type": "apiKey",
+                    "in": "header",
+                    "name": "Larder-Room",
+                    "description": "The token of a participant, which `/api/rooms/{room_id}/join` returns",
+                },
                 "session": {
                     "type": "apiKey",
                     "in": "cookie",
@@ -129,6 +135,9 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
         Returns::List(schema_of) => (200, "application/json", page::schema(&schema_of(schemas))),
         Returns::File(schema_of) => (200, "application/json", schema_of(schemas)),
         Returns::Document => (200, "application/json", json!({ "type": "object" })),
+        Returns::Content => {
+            (200, "application/octet-stream", json!({ "type": "string", "format": "binary" }))
+        }
         Returns::Archive => (200, "application/zip", json!({ "type": "string", "format": "binary" })),
         Returns::Page => (200, "text/html", json!({ "type": "string" })),
         Returns::Socket => (101, "", Value::Null),
@@ -150,9 +159,11 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
         let content = json!({ "application/json": { "schema": schema_of::<JobState>(schemas) } });
         all["202"] = json!({ "description": "It goes on as a job", "content": content });
     }
+    if matches!(endpoint.returns, Returns::File(_) | Returns::Content) {
+        all["206"] = json!({ "description": "A range of the content", "content": { "*/*": {} } });
+    }
     if matches!(endpoint.returns, Returns::File(_)) {
         all["200"]["content"]["*/*"] = json!({});
-        all["206"] = json!({ "description": "A range of the content", "content": { "*/*": {} } });
         all["303"] = json!({ "description": "A folder, whose description is at the `Location`" });
         all["304"] = json!({ "description": "The client has the content already" });
     }

@@ -40,5 +40,9 @@ impl ParameterFormat {
 
 /// Returns the schema of a variable part of a path.
 pub(crate) fn path_schema(name: &str) -> Value {
-    if name == "number" { ParameterFormat::Place.schema() } else { ParameterFormat::Text.schema() }
+    if name == "number" || name == "first" {
+        ParameterFormat::Place.schema()
+    } else {
+        ParameterFormat::Text.schema()
+    }
 }

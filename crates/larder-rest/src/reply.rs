@@ -1,6 +1,7 @@
 //! The result of a handler, before it becomes an HTTP response or the output of a command. `create` stores it
 //! for repeated requests, but without a cookie or a page: handlers that return these must not use `create`.
 
+use crate::call::RoomToken;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
@@ -14,17 +15,19 @@ use serde_json::Value;
 pub(crate) type Outcome = Result<Reply, Failure>;
 
 /// A successful reply.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Reply {
     status: StatusCode,
     content: Content,
     /// The cookie of a session, if it changes.
     cookie: Option<SessionCookie>,
+    /// The token for the cookie of a room.
+    room_cookie: Option<RoomToken>,
     /// The coding of the content, if it is compressed.
     coding: Option<Coding>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 enum Content {
     Nothing,
     Json(Bytes),
@@ -33,7 +36,7 @@ enum Content {
 
 impl Reply {
     fn new(status: StatusCode, content: Content) -> Self {
-        Self { status, content, cookie: None, coding: None }
+        Self { status, content, cookie: None, room_cookie: None, coding: None }
     }
 
     /// Returns a reply with `value` as JSON.
@@ -45,6 +48,11 @@ impl Reply {
     /// Sets the cookie of a session to this secret, or deletes it for `None`.
     pub(crate) fn with_cookie(self, secret: Option<String>) -> Self {
         Self { cookie: Some(SessionCookie(secret)), ..self }
+    }
+
+    /// Sets the cookie of the room that the path names.
+    pub(crate) fn with_room_cookie(self, secret: String) -> Self {
+        Self { room_cookie: Some(RoomToken { secret, is_cookie: true }), ..self }
     }
 
     /// Compresses long JSON for a client that accepts `coding`.
@@ -125,6 +133,9 @@ impl Reply {
             let headers = response.headers_mut();
             headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding.name()));
             headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
+        }
+        if let Some(token) = self.room_cookie {
+            response.extensions_mut().insert(token);
         }
         if let Some(cookie) = self.cookie {
             response.extensions_mut().insert(cookie);

@@ -2,7 +2,7 @@
 
 use crate::append_locks::AppendLocks;
 use crate::call::ApiCall;
-use http::{HeaderMap, Response, request};
+use http::{HeaderMap, Method, Response, request};
 use larder_api::{Body, Failure, Incoming};
 use larder_gate::{Lane, Reservation};
 use std::pin::Pin;
@@ -15,6 +15,7 @@ pub(crate) type PendingAnswer = Pin<Box<dyn Future<Output = Result<Response<Body
 pub(crate) struct StreamedCall {
     /// The call without its body.
     pub(crate) call: Arc<ApiCall>,
+    pub(crate) method: Method,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Incoming,
     /// The queue of the caller's user for blocking work.

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Settings that belong in the configuration file. Only man pages and the guide show them as options.
-const SETTINGS: [&str; 17] = [
+const SETTINGS: [&str; 22] = [
     "audit_days",
     "cache_mib",
     "indexers",
@@ -27,6 +27,11 @@ const SETTINGS: [&str; 17] = [
     "oidc_sign_up",
     "reader_deadline",
     "requests_per_user",
+    "room_bandwidth",
+    "room_file_max",
+    "room_transfers",
+    "room_types",
+    "room_user_transfers",
     "tls_acme_ca",
     "tls_acme_directory",
     "tls_acme_email",

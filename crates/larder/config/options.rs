@@ -136,6 +136,22 @@ pub struct ServerOptions {
     /// Days to keep an unfinished upload after its last use [default: 7]
     #[arg(long, env = "SYNC_CHUNK_CLEANUP_DAYS", value_name = "DAYS")]
     pub upload_days: Option<u32>,
+    /// Maximum number of transfers at the same time in a room [default: 10]
+    #[arg(long, env = "LARDER_ROOM_TRANSFERS", value_name = "NUMBER")]
+    pub room_transfers: Option<u32>,
+    /// Maximum number of transfers that a user or a guest sends at the same time in rooms [default: 5]
+    #[arg(long, env = "LARDER_ROOM_USER_TRANSFERS", value_name = "NUMBER")]
+    pub room_user_transfers: Option<u32>,
+    /// Maximum rate at which the server passes on the files of one room, such as 10MiB/s [default: off]
+    #[arg(long, env = "LARDER_ROOM_BANDWIDTH", value_name = "RATE")]
+    pub room_bandwidth: Option<String>,
+    /// Maximum size of a file in a room, such as 500MB [default: none]
+    #[arg(long, env = "LARDER_ROOM_FILE_MAX", value_name = "SIZE")]
+    pub room_file_max: Option<String>,
+    /// Media types that may be sent in rooms, and with ! those that may not, such as image/*,!image/gif
+    /// [default: all]
+    #[arg(long, env = "LARDER_ROOM_TYPES", value_name = "LIST")]
+    pub room_types: Option<String>,
     #[command(flatten)]
     pub provider: ProviderOptions,
     /// Run in the background once ready

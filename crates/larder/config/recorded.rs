@@ -37,6 +37,11 @@ pub fn recorded(store: &StoreSettings, server: &ServerSettings) -> BTreeMap<&'st
         ("upload-chunk-size", server.uploads.piece_bytes.to_string()),
         ("uploads-per-user", server.uploads.per_user.to_string()),
         ("upload-days", server.uploads.kept_days.to_string()),
+        ("room-transfers", server.rooms.room_transfers.to_string()),
+        ("room-user-transfers", server.rooms.user_transfers.to_string()),
+        ("room-bandwidth", text(server.rooms.bandwidth)),
+        ("room-file-max", text(server.rooms.file_max_bytes)),
+        ("room-types", server.rooms.types.to_string()),
         ("history-days", (store.history_ns / DAY_NS).to_string()),
         ("audit-days", (store.audit_ns / DAY_NS).to_string()),
     ])

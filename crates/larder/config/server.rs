@@ -1,4 +1,4 @@
-//! Settings of a server: its address, certificate, proxies, limits and uploads.
+//! Settings of a server: its address, certificate, proxies, limits, uploads and rooms.
 
 use super::options::{PORT, ServerOptions, address};
 use super::{Config, within};
@@ -9,7 +9,8 @@ use larder_http::openid::provider::ProviderSettings;
 use larder_http::proxy::Proxies;
 use larder_http::proxy::public_url::PublicUrl;
 use larder_http::tls::CertificateSource;
-use larder_policy::{Direction, Timetable, parse_size};
+use larder_policy::{Direction, Rate, Timetable, parse_size};
+use larder_rooms::RoomLimits;
 use larder_team::UploadSettings;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -19,6 +20,8 @@ use std::ops::RangeInclusive;
 const REQUESTS_PER_USER: RangeInclusive<u32> = 100..=1_000_000;
 /// Bounds of `--upload-chunk-size`. With smaller chunks, requests cost more than their content.
 const UPLOAD_CHUNK_BYTES: RangeInclusive<u64> = 64 << 10..=1 << 30;
+/// Bounds of `--room-transfers` and `--room-user-transfers`. A room knows 100 offers and transfers.
+const ROOM_TRANSFERS: RangeInclusive<u32> = 1..=50;
 /// Bounds of `--uploads-per-user`.
 const UPLOADS_PER_USER: RangeInclusive<u32> = 1..=10_000;
 /// Bounds of `--upload-days`.
@@ -42,6 +45,8 @@ pub struct ServerSettings {
     pub requests_per_user: u32,
     /// Uploads that can be resumed.
     pub uploads: UploadSettings,
+    /// The limits of rooms.
+    pub rooms: RoomLimits,
 }
 
 impl Config {
@@ -80,6 +85,7 @@ impl Config {
             limits,
             requests_per_user: self.requests_per_user(options)?,
             uploads: self.uploads(options)?,
+            rooms: self.rooms(options)?,
         })
     }
 
@@ -112,6 +118,35 @@ impl Config {
             uploads.kept_days = within(days, &UPLOAD_DAYS, &origin)?;
         }
         Ok(uploads)
+    }
+
+    fn rooms(&self, options: &ServerOptions) -> Result<RoomLimits> {
+        let mut rooms = RoomLimits::default();
+        if let Some(number) = options.room_transfers.or(self.file.room_transfers) {
+            let origin = self.origin(options.room_transfers.is_some(), "room-transfers");
+            rooms.room_transfers = within(number, &ROOM_TRANSFERS, &origin)? as usize;
+        }
+        if let Some(number) = options.room_user_transfers.or(self.file.room_user_transfers) {
+            let origin = self.origin(options.room_user_transfers.is_some(), "room-user-transfers");
+            rooms.user_transfers = within(number, &ROOM_TRANSFERS, &origin)? as usize;
+        }
+        let wrong = |flag: &Option<String>, name: &str, error: Error| {
+            Error::invalid(format!("{}: {error}", self.origin(flag.is_some(), name)))
+        };
+        if let Some(text) = options.room_bandwidth.as_ref().or(self.file.room_bandwidth.as_ref()) {
+            let rate = Rate::parse_limit(text);
+            rooms.bandwidth =
+                rate.map_err(|error| wrong(&options.room_bandwidth, "room-bandwidth", error))?;
+        }
+        if let Some(text) = options.room_file_max.as_ref().or(self.file.room_file_max.as_ref()) {
+            let size =
+                parse_size(text).map_err(|error| wrong(&options.room_file_max, "room-file-max", error));
+            rooms.file_max_bytes = Some(size?);
+        }
+        if let Some(text) = options.room_types.as_ref().or(self.file.room_types.as_ref()) {
+            rooms.types = text.parse().map_err(|error| wrong(&options.room_types, "room-types", error))?;
+        }
+        Ok(rooms)
     }
 
     fn proxies(&self, options: &ServerOptions) -> Result<Proxies> {

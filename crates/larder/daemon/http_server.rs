@@ -127,7 +127,8 @@ impl HttpServer {
         let shown = metrics.clone();
         let shown = PagesState::new(auth.clone(), Arc::new(move |usage| shown.text(usage)));
         let api = Api::new(team.clone(), ApiSettings { budget, ..ApiSettings::new(random) })?;
-        let rest = Rest::new(api.clone(), RestParts { user_limiter, health: Some(source(&health)) });
+        let parts = RestParts { user_limiter, health: Some(source(&health)), rooms: http.rooms.clone() };
+        let rest = Rest::new(api.clone(), parts);
         let shares = Shares::new(auth.clone(), dav.clone(), guard.clone());
         let invites = InvitePages { auth: auth.clone(), rest: rest.clone(), guard: guard.clone() };
         let log_ins = provider_pages(http, &auth, &guard)?;

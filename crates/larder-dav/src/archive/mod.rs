@@ -18,7 +18,6 @@ use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::methods::get::value;
-use crate::methods::ranges::{self, RequestedRange};
 use crate::path::{FinalSymlink, FoundNode, Resolved, Tree};
 use crate::steps::LookupBudget;
 use crate::walk::Walk;
@@ -26,6 +25,7 @@ use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use larder_core::{DrivePath, Error, Name, Node, Result, percent};
 use larder_drive::SnapshotPin;
+use larder_pages::ranges::{self, RequestedRange};
 use layout::{Layout, LayoutBuilder, PLAN_BYTES};
 use std::sync::Arc;
 use stream::ArchiveBytes;
@@ -98,7 +98,10 @@ pub(crate) async fn answer(
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/zip"));
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(len));
-    headers.insert(header::CONTENT_DISPOSITION, disposition(name)?);
+    headers.insert(
+        header::CONTENT_DISPOSITION,
+        larder_pages::attachment(&format!("{}.zip", name.to_string_lossy())),
+    );
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(header::ETAG, value(&layout.tag)?);
     if call.method() == Method::GET {
@@ -149,14 +152,4 @@ fn requested_range(call: &DavCall, tag: &str, size: u64) -> RequestedRange {
         Some(range) if is_same && call.method() == Method::GET => ranges::parse(range, size, crate::RANGES),
         _ => RequestedRange::Whole,
     }
-}
-
-/// Returns the header with the name of an archive. Programs that do not know the second form of the name take
-/// the first one. Source: RFC 6266 § 4.3 and appendix D.
-fn disposition(name: &Name) -> Result<HeaderValue, Failure> {
-    let name = name.to_string_lossy();
-    let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || "-_. ".contains(*letter);
-    let simple: String = name.chars().map(|letter| if is_plain(&letter) { letter } else { '_' }).collect();
-    let exact = percent::encoded(&name);
-    value(format!("attachment; filename=\"{simple}.zip\"; filename*=UTF-8''{exact}.zip"))
 }

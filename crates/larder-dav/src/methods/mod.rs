@@ -21,6 +21,5 @@ pub(crate) mod propfind;
 pub(crate) mod proppatch;
 pub(crate) mod props;
 pub(crate) mod put;
-pub(crate) mod ranges;
 pub(crate) mod report;
 pub(crate) mod responses;

@@ -255,7 +255,7 @@ impl Auth {
     }
 
     /// Counts an attempt, before anything is hashed for it.
-    fn begin(&self, name: &str, address: IpAddr) -> Result<Attempt, Refusal> {
+    pub(crate) fn begin(&self, name: &str, address: IpAddr) -> Result<Attempt, Refusal> {
         let mut attempts = self.attempts.lock();
         let taken = attempts.take(address, name, tick());
         if taken.is_err()
@@ -285,7 +285,7 @@ impl Auth {
     }
 
     /// Gives an attempt back, unless it was refused because of wrong credentials.
-    fn end<T>(&self, taken: Attempt, checked: &Result<T, Refusal>) {
+    pub(crate) fn end<T>(&self, taken: Attempt, checked: &Result<T, Refusal>) {
         match checked {
             Ok(_) => self.attempts.lock().succeeded(taken, tick()),
             // Without its code, a right password does not count as a guess.

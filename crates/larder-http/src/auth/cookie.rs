@@ -1,5 +1,5 @@
-//! Reads cookies, and makes those of sessions and log-ins. Sources: RFC 6265 and, for the prefix of its name,
-//! draft-ietf-httpbis-rfc6265bis.
+//! Reads cookies, and makes those of sessions, log-ins and rooms. Sources: RFC 6265 and, for the prefix of
+//! its name, draft-ietf-httpbis-rfc6265bis.
 
 use http::header::{self, HeaderMap, HeaderValue};
 
@@ -14,6 +14,8 @@ const PLAIN_LOG_IN_NAME: &str = "larder-log-in";
 /// The time for which a browser keeps the cookie, in seconds: the maximum that browsers accept. The server
 /// ends the session earlier.
 const MAX_AGE_S: u32 = 400 * 24 * 3600;
+/// The same for the cookie of a room, which ends after a day.
+const ROOM_MAX_AGE_S: u32 = 24 * 3600;
 
 /// Returns the secret in the cookie of a request, which came over HTTPS if `is_secure`.
 pub(crate) fn secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
@@ -23,6 +25,20 @@ pub(crate) fn secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
 /// Returns the secret of the log-in that has begun in the browser of a request.
 pub(crate) fn log_in_secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
     values(headers, if is_secure { LOG_IN_NAME } else { PLAIN_LOG_IN_NAME }).next()
+}
+
+/// Returns the token in the cookie of a room.
+pub(crate) fn room_secret(headers: &HeaderMap, room: &str, is_secure: bool) -> Option<String> {
+    values(headers, &room_name(room, is_secure)).next().map(str::to_owned)
+}
+
+/// Returns the header Set-Cookie that stores such a token. `room` is the id of a room that is open.
+pub(crate) fn set_room(room: &str, secret: &str, is_secure: bool) -> HeaderValue {
+    value(&format!("{}={secret}; Max-Age={ROOM_MAX_AGE_S}", room_name(room, is_secure)), is_secure)
+}
+
+fn room_name(room: &str, is_secure: bool) -> String {
+    format!("{}-room-{room}", if is_secure { NAME } else { PLAIN_NAME })
 }
 
 /// Returns the values of all cookies with this name.

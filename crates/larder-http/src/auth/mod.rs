@@ -8,6 +8,7 @@
 //! - `session` finds the sender by the cookie of a browser's session, and `cookie` has its form. `form` is
 //!   that of pages for log-ins, and `pending_log_ins` keeps log-ins that people have begun there.
 //! - `body` finds the sender by the password in the body of a request.
+//! - `rooms` finds the token of a participant of a room.
 //! - `rates` limits requests, with the `buckets` that `attempts` uses, too.
 
 pub(crate) mod attempts;
@@ -22,6 +23,7 @@ pub(crate) mod password_events;
 pub(crate) mod pending_log_ins;
 pub mod rates;
 pub(crate) mod refusal;
+pub(crate) mod rooms;
 pub(crate) mod sender;
 pub(crate) mod session;
 pub(crate) mod views;

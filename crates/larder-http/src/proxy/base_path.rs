@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 /// The first names in the paths of this server. The base path must begin with none of these names: otherwise,
 /// it would be unclear whether the proxy has removed it.
-const OWN: [&str; 12] = [
+const OWN: [&str; 13] = [
     "api",
     "dav",
     "favicon.ico",
@@ -18,6 +18,7 @@ const OWN: [&str; 12] = [
     "ocs",
     "oidc",
     "remote.php",
+    "rooms",
     "s",
     "status.php",
 ];

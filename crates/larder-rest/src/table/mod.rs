@@ -1,12 +1,14 @@
 //! The endpoints of the REST API. This table is the only place that lists them: requests, commands and the
 //! description of the API find them here. `history` has the part about earlier versions and
-//! deleted files, `log_ins` that about passkeys and links, and `sync` that about uploads and devices.
+//! deleted files, `log_ins` that about passkeys and links, `rooms` that about rooms, and `sync` that about
+//! uploads and devices.
 //!
 //! See `docs/decisions/0181-one-table-lists-the-endpoints.md`.
 
 mod history;
 mod locks;
 mod log_ins;
+mod rooms;
 mod sync;
 
 use crate::access::Access::{self, *};
@@ -20,6 +22,7 @@ use crate::transfers;
 use larder_messages as messages;
 use larder_team::ProjectAction;
 use log_ins::OF_LOG_INS;
+use rooms::OF_ROOMS;
 use sync::OF_SYNC;
 
 const DESCRIBE: Access = Project(ProjectAction::Describe);
@@ -62,12 +65,14 @@ const REQUEST_FILE: Endpoint =
         .repeatable();
 
 pub(super) static ENDPOINTS: &[Endpoint] = &{
-    let mut all = [OF_SYNC[0]; OTHERS.len() + OF_LOG_INS.len() + OF_SYNC.len()];
+    let mut all = [OF_SYNC[0]; OTHERS.len() + OF_LOG_INS.len() + OF_SYNC.len() + OF_ROOMS.len()];
     let (others, rest) = all.split_at_mut(OTHERS.len());
-    let (of_log_ins, of_sync) = rest.split_at_mut(OF_LOG_INS.len());
+    let (of_log_ins, rest) = rest.split_at_mut(OF_LOG_INS.len());
+    let (of_sync, of_rooms) = rest.split_at_mut(OF_SYNC.len());
     others.copy_from_slice(OTHERS);
     of_log_ins.copy_from_slice(OF_LOG_INS);
     of_sync.copy_from_slice(OF_SYNC);
+    of_rooms.copy_from_slice(OF_ROOMS);
     all
 };
 

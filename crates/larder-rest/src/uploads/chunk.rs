@@ -202,7 +202,7 @@ fn form_of(headers: &HeaderMap) -> Result<Option<Multipart>, Failure> {
 
 /// Returns the SHA-256 hash in the Content-Digest header, such as `sha-256=:…:` with the hash in base64.
 /// Sources: RFC 9530 § 2, RFC 9651 § 3.3.5.
-fn digest_of(headers: &HeaderMap) -> Result<Option<Vec<u8>>, Failure> {
+pub(crate) fn digest_of(headers: &HeaderMap) -> Result<Option<Vec<u8>>, Failure> {
     if !headers.contains_key(CONTENT_DIGEST) {
         return Ok(None);
     }

@@ -199,7 +199,7 @@ fn to_usize(bytes: u64) -> usize {
 }
 
 /// Returns the schema of a body that has no structure.
-fn bytes_schema(_: &mut Schemas) -> Value {
+pub(crate) fn bytes_schema(_: &mut Schemas) -> Value {
     json!({ "type": "string", "format": "binary" })
 }
 

@@ -120,7 +120,8 @@ impl Apis {
     }
 
     pub fn limit_with(&mut self, limiter: UserLimiter) {
-        self.rest = Rest::new(self.shared.clone(), RestParts { user_limiter: Some(limiter), health: None });
+        self.rest =
+            Rest::new(self.shared.clone(), RestParts { user_limiter: Some(limiter), ..RestParts::default() });
     }
 
     pub async fn handle<B>(&self, request: Request<B>, by: Result<Caller, AuthError>) -> http::Response<Body>

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 /// The bytes of a file to return.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum RequestedRange {
+pub enum RequestedRange {
     /// The whole file, because the header is absent or ignored.
     Whole,
     /// These ranges, in the requested order. There is at least one, and none is empty.
@@ -17,7 +17,7 @@ pub(crate) enum RequestedRange {
 ///
 /// The header is ignored if its unit is not bytes or if it violates the grammar. Overlapping ranges whose
 /// total length exceeds the file's are answered with the whole file. Sources: RFC 9110 § 14.2, § 17.15.
-pub(crate) fn parse(header: &str, size: u64, limit: usize) -> RequestedRange {
+pub fn parse(header: &str, size: u64, limit: usize) -> RequestedRange {
     let Some((unit, set)) = header.split_once('=') else { return RequestedRange::Whole };
     if !unit.trim().eq_ignore_ascii_case("bytes") {
         return RequestedRange::Whole;

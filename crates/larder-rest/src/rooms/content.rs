@@ -1,0 +1,138 @@
+//! The bytes of a transfer in a room: the sender's requests with pieces, and the receiver's download.
+
+use super::{participant, refused};
+use crate::endpoint::Media;
+use crate::streamed::{PendingAnswer, StreamedCall};
+use crate::uploads::bytes_schema;
+use crate::uploads::chunk::digest_of;
+use futures_util::stream;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use larder_api::{Body, Failure, Incoming, answer};
+use larder_core::{Error, ErrorKind};
+use larder_messages::ROOM_PIECE_MAX_BYTES;
+use larder_pages::ranges::{self, RequestedRange};
+use larder_rooms::{ArrivingPiece, Content};
+use sha2::{Digest, Sha256};
+use std::ops::Range;
+use tokio::sync::watch;
+
+/// The body of a piece. Its type is not checked, because a browser sends none for a part of a file, and no
+/// other site can send the token.
+pub(crate) const MEDIA: &[Media] = &[(answer::BYTES, bytes_schema)];
+
+/// Answers with the content, or with a range of it.
+pub(crate) fn get(streamed: StreamedCall) -> PendingAnswer {
+    Box::pin(std::future::ready(download(&streamed)))
+}
+
+fn download(streamed: &StreamedCall) -> Result<Response<Body>, Failure> {
+    let StreamedCall { call, headers, method, .. } = streamed;
+    let receiver = participant(call)?;
+    let id = call.param("transfer_id");
+    receiver.may_read(id).map_err(refused)?;
+    let transfer = receiver.transfer(id)?;
+    let size = transfer.pieces().content_bytes();
+    let tag = format!("\"{}\"", transfer.transfer_id);
+    let part = requested_range(headers, &tag, size)?;
+    let range = part.clone().unwrap_or(0..size);
+    let mut response =
+        answer::empty(if part.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK });
+    if let Some(rest) = call.api.as_ref().filter(|_| method != Method::HEAD) {
+        let content = receiver.read(id, range.clone()).map_err(refused)?;
+        *response.body_mut() = body_of(content, rest.0.api.streams().ended());
+    }
+    let headers = response.headers_mut();
+    if part.is_some() {
+        headers
+            .insert(header::CONTENT_RANGE, value(format!("bytes {}-{}/{size}", range.start, range.end - 1)));
+    }
+    headers.insert(header::CONTENT_LENGTH, (range.end - range.start).into());
+    headers.insert(header::ETAG, value(tag));
+    headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    mark_as_download(headers, &transfer.filename);
+    Ok(response)
+}
+
+/// Adds the headers that make a browser save content under a name, and that keep proxies from storing it.
+fn mark_as_download(headers: &mut HeaderMap, name: &str) {
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(answer::BYTES));
+    headers.insert(header::CONTENT_DISPOSITION, larder_pages::attachment(name));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+    // Otherwise, nginx reads ahead of the receiver, and writes that to its disk.
+    headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+    larder_pages::guard(headers);
+}
+
+/// Returns the one range that a request wants, or `None` for all of the content.
+///
+/// # Errors
+/// 416 for a range behind the content.
+fn requested_range(headers: &HeaderMap, tag: &str, size: u64) -> Result<Option<Range<u64>>, Failure> {
+    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+    let is_same = text(header::IF_RANGE).is_none_or(|wanted| wanted.trim() == tag);
+    let range = text(header::RANGE).filter(|range| is_same && !range.contains(','));
+    match range.map_or(RequestedRange::Whole, |range| ranges::parse(range, size, 1)) {
+        RequestedRange::Whole => Ok(None),
+        RequestedRange::Parts(mut parts) => Ok(parts.pop()),
+        RequestedRange::Unsatisfiable => {
+            let what = format!("Range: the content has {size} bytes");
+            let failure = Failure::new(StatusCode::RANGE_NOT_SATISFIABLE, ErrorKind::Invalid, what);
+            Err(failure.header(header::CONTENT_RANGE, value(format!("bytes */{size}"))))
+        }
+    }
+}
+
+fn value(text: String) -> HeaderValue {
+    HeaderValue::try_from(text).expect("it consists of digits and plain letters")
+}
+
+/// Returns a body that breaks off when the server stops, which would otherwise wait for it.
+fn body_of(content: Content, ended: watch::Receiver<bool>) -> Body {
+    let frames = stream::try_unfold((content, ended), |(mut content, mut ended)| async move {
+        let bytes = tokio::select! {
+            biased;
+            _ = ended.wait_for(|ended| *ended) => return Err(Error::unavailable("the server stops")),
+            bytes = content.next() => bytes?,
+        };
+        Ok(bytes.map(|bytes| (Frame::data(bytes), (content, ended))))
+    });
+    StreamBody::new(frames).boxed_unsync()
+}
+
+/// Takes a piece.
+pub(crate) fn put(streamed: StreamedCall) -> PendingAnswer {
+    Box::pin(async move {
+        let StreamedCall { call, headers, body, .. } = streamed;
+        let first =
+            call.param("first").parse().map_err(|_| Failure::invalid("first", "expected a number"))?;
+        let digest = digest_of(&headers)?;
+        let piece = participant(&call)?.send_piece(call.param("transfer_id"), first);
+        receive(body, piece, digest).await.map(|()| answer::empty(StatusCode::NO_CONTENT))
+    })
+}
+
+/// Passes a body on to `piece`. It also reads one that is not needed, so that the sender gets the answer, and
+/// keeps its connection.
+async fn receive(
+    mut body: Incoming,
+    mut piece: larder_core::Result<ArrivingPiece>,
+    digest: Option<Vec<u8>>,
+) -> Result<(), Failure> {
+    let mut hasher = Sha256::new();
+    let mut received_bytes = 0;
+    while received_bytes <= ROOM_PIECE_MAX_BYTES
+        && let Some(frame) = body.frame().await
+    {
+        let Ok(bytes) = frame.map_err(|error| Failure::invalid("body", error))?.into_data() else { continue };
+        received_bytes += bytes.len() as u64;
+        piece = piece.and_then(|mut piece| piece.add(&bytes).map(|()| piece));
+        if digest.is_some() {
+            hasher.update(&bytes);
+        }
+    }
+    let matches = digest.is_none_or(|digest| digest[..] == hasher.finalize()[..]);
+    piece.and_then(|piece| piece.end(matches)).map_err(refused)
+}

@@ -1,0 +1,156 @@
+//! The media types that may be sent, by the name of a file and by its first bytes. This keeps honest people
+//! from mistakes. Two who agree can always wrap or seal a file.
+
+use larder_core::{Error, ErrorKind, Result};
+use std::fmt;
+use std::str::FromStr;
+
+const ZIP: &str = "application/zip";
+/// Parts of the names of types whose files are zip archives.
+const ZIPPED: [&str; 5] = ["zip", "openxmlformats", "opendocument", "java-archive", "android.package"];
+/// Bytes at an offset, and the type that they show. Sources: WHATWG MIME Sniffing § 6, and magic(5).
+const MAGIC: [(usize, &[u8], &str); 16] = [
+    (0, b"\x89PNG\r\n\x1a\n", "image/png"),
+    (0, b"\xff\xd8\xff", "image/jpeg"),
+    (0, b"GIF87a", "image/gif"),
+    (0, b"GIF89a", "image/gif"),
+    (8, b"WEBPVP", "image/webp"),
+    (0, b"%PDF-", "application/pdf"),
+    (0, b"PK\x03\x04", ZIP),
+    (0, b"PK\x05\x06", ZIP),
+    (0, b"\x1f\x8b\x08", "application/gzip"),
+    (0, b"7z\xbc\xaf\x27\x1c", "application/x-7z-compressed"),
+    (0, b"Rar!\x1a\x07", "application/x-rar-compressed"),
+    (0, b"\x7fELF", "application/x-executable"),
+    (0, b"\xcf\xfa\xed\xfe", "application/x-executable"),
+    (0, b"MZ", "application/x-msdownload"),
+    (0, b"#!/", "application/x-sh"),
+    (0, b"\0asm", "application/wasm"),
+];
+
+/// A list such as `image/*,application/pdf,!image/gif`. A type is refused if it matches an entry with `!`, or
+/// if there are entries without `!` and it matches none of them. The default allows all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MediaTypes(Vec<String>);
+
+impl MediaTypes {
+    /// Returns true if all files may be sent.
+    pub(crate) fn allow_all(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Checks the type that the name of a file shows, and the one that its sender has `declared`.
+    pub(crate) fn check_name(&self, name: &str, declared: Option<&str>) -> Result<()> {
+        if self.allow_all() {
+            return Ok(());
+        }
+        self.check(name, type_of(name))?;
+        let declared = declared.and_then(|media| media.split(';').next()).filter(|media| !media.is_empty());
+        declared.map_or(Ok(()), |media| self.check(name, &media.trim().to_ascii_lowercase()))
+    }
+
+    /// Checks the first bytes of a file whose name has passed.
+    pub(crate) fn check_start(&self, name: &str, start: &[u8]) -> Result<()> {
+        let named = type_of(name);
+        let shown = MAGIC.iter().find(|(at, magic, _)| start.get(*at..at + magic.len()) == Some(magic));
+        match shown.map(|(.., media)| *media) {
+            Some(ZIP) if ZIPPED.iter().any(|part| named.contains(part)) => Ok(()),
+            Some(media) => self.check(name, media),
+            // It is not what its name says. A script needs no first line.
+            None if named != "application/x-sh" && MAGIC.iter().any(|(.., media)| *media == named) => {
+                self.check(name, "application/octet-stream")
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn check(&self, name: &str, media: &str) -> Result<()> {
+        let matches =
+            |entry: &str| entry.strip_suffix('*').map_or(entry == media, |top| media.starts_with(top));
+        let mut allowed = self.0.iter().filter(|entry| !entry.starts_with('!')).peekable();
+        let is_allowed = allowed.peek().is_none() || allowed.any(|entry| matches(entry));
+        if is_allowed && !self.0.iter().filter_map(|entry| entry.strip_prefix('!')).any(matches) {
+            return Ok(());
+        }
+        let what = format!("{name}: this server does not pass on files of the type {media}");
+        Err(Error::new(ErrorKind::Unsupported, what).advise(format!("its list of types is {self}")))
+    }
+}
+
+fn type_of(name: &str) -> &'static str {
+    match name.rsplit_once('.') {
+        // The table has no type of their own for them.
+        Some((_, end)) if ["exe", "dll"].iter().any(|own| end.eq_ignore_ascii_case(own)) => {
+            "application/x-msdownload"
+        }
+        _ => mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream"),
+    }
+}
+
+impl FromStr for MediaTypes {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let mut entries = Vec::new();
+        for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+            let is_word = |word: &str| {
+                !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-._".contains(&b))
+            };
+            let parts = entry.strip_prefix('!').unwrap_or(entry).split_once('/');
+            if !parts.is_some_and(|(top, sub)| is_word(top) && (sub == "*" || is_word(sub))) {
+                return Err(Error::invalid(format!(
+                    "{entry:?}: expected a type such as image/* or !text/html"
+                )));
+            }
+            entries.push(entry.to_ascii_lowercase());
+        }
+        Ok(Self(entries))
+    }
+}
+
+impl fmt::Display for MediaTypes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.join(","))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_testkit::fuzz_text;
+
+    #[test]
+    fn names_and_first_bytes_decide() {
+        const WORD: &str = "application/vnd.openxmlformats-officedocument.wordprocessingml.document";
+        let rows: [(&str, &str, &[u8], bool); 11] = [
+            ("", "a.exe", b"MZ", true),
+            ("image/*", "a.PNG", b"\x89PNG\r\n\x1a\n", true),
+            ("image/*", "a.txt", b"text", false),
+            ("image/*", "a.png", b"\x7fELF", false),
+            ("image/*", "a.png", b"text", false),
+            ("image/*,!image/gif", "a.png", b"GIF89a", false),
+            ("!application/x-msdownload", "a.exe", b"", false),
+            ("!application/x-msdownload", "a.txt", b"MZ\x90", false),
+            ("!application/x-msdownload", "a.png", b"text", true),
+            (WORD, "a.docx", b"PK\x03\x04", true),
+            ("text/*", "a.txt", b"PK\x03\x04", false),
+        ];
+        for (list, name, start, expected) in rows {
+            let types: MediaTypes = list.parse().expect("the list is valid");
+            let checked = types.check_name(name, None).and_then(|()| types.check_start(name, start));
+            assert_eq!(checked.is_ok(), expected, "{list}: {name}");
+        }
+        let types: MediaTypes = "!text/html".parse().expect("the list is valid");
+        assert!(types.check_name("a.txt", Some("Text/HTML; charset=utf-8")).is_err());
+    }
+
+    #[test]
+    fn no_list_of_types_panics_and_printed_ones_come_back() {
+        assert!(["image", "*/*", "!", "a/b c"].iter().all(|list| list.parse::<MediaTypes>().is_err()));
+        fuzz_text(&["image/*, application/pdf,!image/gif"], |text| {
+            let Ok(types) = text.parse::<MediaTypes>() else { return };
+            assert_eq!(types.to_string().parse::<MediaTypes>().ok(), Some(types.clone()));
+            let _ = types.check_name(text, Some(text)).and(types.check_start(text, text.as_bytes()));
+        });
+    }
+}
