@@ -106,13 +106,7 @@ impl DeviceApi {
             Route::Node(id) => tree::node(service, id).await,
             Route::Entries(id) => tree::entries(service, id, &query).await,
             Route::Lookup(id) => tree::lookup(service, id, &query).await,
-            Route::Chunks(id) => {
-                let wanted = chunks::read_wanted(id, head, body).await?;
-                match holders::ways(&service, caller, &wanted, &query).await? {
-                    Some(ways) => Ok(ways),
-                    None => chunks::many(service, wanted).await,
-                }
-            }
+            Route::Chunks(id) => chunks::many(service, chunks::read_wanted(id, head, body).await?).await,
             Route::Chunk(id, chunk) => chunks::one(service, id, chunk, head).await,
             Route::FileChunks => chunks::of_files(service, head, body).await,
             Route::Changes => changes::changes(service, &query).await,
@@ -121,7 +115,7 @@ impl DeviceApi {
             Route::Bodies => received::store(service, head, body, query.growth_bytes()?).await,
             Route::Commits => commits::carry_out(service, caller, head, body).await,
             Route::Held => holders::hold(service, caller, head, body).await,
-            Route::Holder => holders::open(service, caller, head).await,
+            Route::Holder | Route::Peers => holders::open(service, caller, head, route == Route::Peers).await,
             Route::Ranges => {
                 ranges::read_request(head, body).await?;
                 ranges::grant(service, self.range_quotas.clone(), caller).await

@@ -40,6 +40,7 @@ pub(crate) enum Route {
     Commits,
     Held,
     Holder,
+    Peers,
     Ranges,
 }
 
@@ -75,6 +76,7 @@ impl Route {
             ["commits"] => Route::Commits,
             ["held"] => Route::Held,
             ["holder"] => Route::Holder,
+            ["peers"] => Route::Peers,
             ["ranges"] => Route::Ranges,
             ["devices", id, "rules"] => Route::Rules((*id).to_owned()),
             ["nodes", id] => Route::Node(node(id)?),
@@ -124,7 +126,7 @@ impl Route {
             Route::Rules(_) => "GET, HEAD, PUT",
             Route::Chunks(_) | Route::Missing | Route::Bodies | Route::Commits | Route::Ranges => "POST",
             Route::FileChunks | Route::Held => "POST",
-            Route::News | Route::Holder => "GET",
+            Route::News | Route::Holder | Route::Peers => "GET",
             Route::Project
             | Route::Node(_)
             | Route::Entries(_)

@@ -3,7 +3,9 @@
 
 use crate::limits::{CHUNK_ID_BYTES, CHUNK_MAX_BYTES, FETCHED_MAX};
 use crate::text::{hash_of, id_of, invalid_input};
-use crate::{WireHead, WireListener};
+use crate::{WireHead, WireNeighbourhood};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
 use larder_core::{ChunkId, Head, KeepHeld, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -81,23 +83,36 @@ pub struct SendingPause {
 }
 
 /// The state of a holder, which it sends as text when it changes.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct WireHolderState {
     /// The device sends nothing now, because its user has paused it or allows that only at other times.
     pub paused: bool,
     /// When the pause ends, in seconds of Unix time, if that is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<i64>,
-    /// The address at which readers in the same network reach the device.
+    /// What the server needs to introduce the device to its peers; `None` if that has not changed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub listener: Option<WireListener>,
+    pub neighbourhood: Option<WireNeighbourhood>,
+    /// The summary of its cache in Base64; `None` if that has not changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub summary: Option<String>,
 }
 
 impl WireHolderState {
     /// Encodes the state of a device.
-    pub fn new(pause: Option<SendingPause>, listener: Option<WireListener>) -> Self {
+    pub fn new(pause: Option<SendingPause>) -> Self {
         let until = pause.and_then(|pause| pause.until).map(Timestamp::secs);
-        Self { paused: pause.is_some(), until, listener }
+        Self { paused: pause.is_some(), until, neighbourhood: None, summary: None }
+    }
+
+    /// Adds the encoded summary of the cache.
+    pub fn set_summary(&mut self, bytes: &[u8]) {
+        self.summary = Some(STANDARD.encode(bytes));
+    }
+
+    /// Returns the encoded summary of the cache, if the state has one.
+    pub fn summary_bytes(&self) -> Option<Vec<u8>> {
+        STANDARD.decode(self.summary.as_ref()?).ok()
     }
 
     /// Returns the present pause.
@@ -211,7 +226,7 @@ mod tests {
             (Some(SendingPause { until: None }), r#"{"paused":true}"#),
             (Some(SendingPause { until }), r#"{"paused":true,"until":1800000000}"#),
         ] {
-            let sent = serde_json::to_string(&WireHolderState::new(pause, None)).expect("plain values");
+            let sent = serde_json::to_string(&WireHolderState::new(pause)).expect("plain values");
             assert_eq!(sent, text);
             let received: WireHolderState = serde_json::from_str(text).expect("the text is valid JSON");
             assert_eq!(received.pause(), pause);

@@ -12,7 +12,6 @@
 #![warn(unreachable_pub)]
 
 mod cancel;
-mod direct;
 mod entry;
 mod file_chunk;
 mod holder;
@@ -20,12 +19,12 @@ mod limits;
 mod messages;
 mod node;
 mod origin;
+mod peers;
 mod rules;
 mod step;
 mod text;
 
 pub use cancel::Cancel;
-pub use direct::{WAYS_MAX, WireListener, WireWay, WireWays, is_local};
 pub use entry::{WireOutboxEntry, WireTimes};
 pub use file_chunk::FileChunk;
 pub use holder::{
@@ -43,6 +42,10 @@ pub use messages::{
 pub use node::{WireEntry, WireHead, WireNode};
 pub use origin::{
     FeedPage, FolderPage, Origin, Pushed, QuotaSpace, Refused, RemoteChange, RemoteProject, WaitOutcome,
+};
+pub use peers::{
+    PEERS_MAX, PEERS_MAX_BYTES, WireListener, WireNeighbourhood, WirePeer, WirePeers, file_mark, is_local,
+    is_one_network,
 };
 pub use rules::RulesRecord;
 pub use step::{WireLocation, WireOver, WireRemoval, WireStep};

@@ -124,7 +124,8 @@ pub trait Origin: Send + Sync {
 
     /// Fetches chunks of the content of file `of` in one request. Calls `arrived` for each chunk as it
     /// arrives, with its index in `ids` and its body, which is not verified yet, or `None` if the server does
-    /// not have the chunk for this file. `cancel` ends the call from another thread, with `Unavailable`.
+    /// not have the chunk for this file. If peers send some, they arrive in any order. `cancel` ends the call
+    /// from another thread, with `Unavailable`.
     ///
     /// # Errors
     /// Errors from `arrived`, which end the call.

@@ -42,8 +42,6 @@ const BUFFER_BYTES: usize = 4 << 10;
 const TEXT_MAX_BYTES: usize = 64 << 10;
 /// The media type of ids and chunks.
 const BINARY: &str = "application/octet-stream";
-/// The media type of an answer that says where the chunks are.
-const JSON: &str = "application/json";
 
 type Socket = BufReader<TokioIo<MaybeHttpsStream<TokioIo<TcpStream>>>>;
 
@@ -51,11 +49,25 @@ type Socket = BufReader<TokioIo<MaybeHttpsStream<TokioIo<TcpStream>>>>;
 pub(crate) type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<()>;
 
 /// Chunks of one file to fetch.
+#[derive(Clone, Copy)]
 pub(crate) struct ChunkFetch<'a> {
     pub(crate) of: NodeId,
     pub(crate) ids: &'a [ChunkId],
     /// Ends the call, and shows whether an application waits for it.
     pub(crate) cancel: &'a Cancel,
+    /// The time that a peer has, and the signal that it has lost access; `None` for the server.
+    pub(crate) peer_limit: Option<(Duration, &'a Cancel)>,
+}
+
+impl ChunkFetch<'_> {
+    /// Returns once the request is to end.
+    async fn cancelled(&self) {
+        let Some((limit, gone)) = self.peer_limit else { return self.cancel.cancelled().await };
+        tokio::select! {
+            () = self.cancel.cancelled() => {}
+            _ = tokio::time::timeout(limit, gone.cancelled()) => {}
+        }
+    }
 }
 
 /// Open connections that no call uses now.
@@ -93,8 +105,7 @@ impl Drop for ChunkConnection {
 }
 
 impl ChunkConnections {
-    /// Requests chunks with a POST to `path`, and waits for them. Returns JSON if the server sent that in
-    /// their place.
+    /// Requests chunks with a POST to `path`, and waits for them.
     ///
     /// # Errors
     /// Same as [`Origin::chunks`](larder_protocol::Origin::chunks).
@@ -104,26 +115,23 @@ impl ChunkConnections {
         path: &str,
         wanted: &ChunkFetch<'_>,
         arrived: ChunkCallback<'_>,
-    ) -> Result<Option<Vec<u8>>> {
+    ) -> Result<()> {
         let idle = self.0.lock().pop();
         let mut chunk_connection = idle.map_or_else(ChunkConnection::new, Ok)?;
         let kept = IdleSockets { socket: chunk_connection.socket.take(), idle: self };
         let work = async {
-            let (answer, json) = tokio::select! {
+            let answer = tokio::select! {
                 answer = connection.fetch(kept, path, wanted, arrived) => answer?,
-                () = wanted.cancel.cancelled() => {
+                () = wanted.cancelled() => {
                     return Err(Error::unavailable("the request was cancelled"));
                 }
             };
-            Ok((answer.end().await, json))
+            Ok(answer.end().await)
         };
         let runtime =
             chunk_connection.runtime.as_ref().expect("a connection has a runtime until it is dropped");
         let done = runtime.block_on(connection.unless_ended(work));
-        let done = done.map(|(socket, json)| {
-            chunk_connection.socket = socket;
-            json
-        });
+        let done = done.map(|socket| chunk_connection.socket = socket);
         self.put_back(chunk_connection);
         done
     }
@@ -144,7 +152,7 @@ impl ChunkConnections {
     }
 
     /// Drops the connections that no call uses.
-    fn drop_idle(&self) {
+    pub(crate) fn drop_idle(&self) {
         let _lost = std::mem::take(&mut *self.0.lock());
     }
 
@@ -158,15 +166,14 @@ impl ChunkConnections {
 }
 
 impl ApiClient {
-    /// Fetches chunks over a kept connection or a new one. Returns the response once all are read, and JSON
-    /// if it has that in their place.
+    /// Fetches chunks over a kept connection or a new one. Returns the response once all are read.
     async fn fetch(
         &self,
         kept: IdleSockets<'_>,
         path: &str,
         wanted: &ChunkFetch<'_>,
         arrived: ChunkCallback<'_>,
-    ) -> Result<(Answer<'_>, Option<Vec<u8>>)> {
+    ) -> Result<Answer<'_>> {
         let authorization = self.peer.authorization();
         let uri = self.uri(path)?;
         let request = self.request(&uri, &authorization, wanted.ids)?;
@@ -177,10 +184,6 @@ impl ApiClient {
         let timeout = ResponseTimeout::of_chunks(self.patience);
         let is_persistent = is_persistent(&head);
         let mut answer = Answer { connection: self, body, paid, timeout, is_persistent };
-        if head.status.is_success() && is_of(&head.headers, JSON) {
-            let json = answer.text().await?;
-            return Ok((answer, Some(json)));
-        }
         if !head.status.is_success() || !is_of(&head.headers, BINARY) {
             let problem = if is_of(&head.headers, PROBLEM) { answer.text().await.ok() } else { None };
             return Err(self.peer.refusal(&head, problem.as_deref(), &authorization));
@@ -195,7 +198,7 @@ impl ApiClient {
             let chunk = if length == ABSENT_CHUNK { None } else { Some(answer.take(length as usize).await?) };
             arrived(at, chunk.map(Bytes::from))?;
         }
-        Ok((answer, None))
+        Ok(answer)
     }
 
     fn uri(&self, path: &str) -> Result<Uri> {

@@ -120,14 +120,14 @@ impl ApiClient {
     ///
     /// # Errors
     /// `Invalid` for an invalid certificate.
-    pub(crate) fn beside(&self, server: &str, trusted: TrustAnchor) -> Result<Self> {
+    pub(crate) fn beside(&self, server: &str, trusted: TrustAnchor, pass: &str) -> Result<Self> {
         let verifier = Verifier::new(vec![trusted])?;
         let connector = connector(verifier.clone())?;
         Ok(Self {
             pool: RwLock::new(new_pool(connector.clone())),
             connector,
             verifier,
-            peer: Peer::new(server, &Credentials::Token("")),
+            peer: Peer::new(server, &Credentials::Token(pass)),
             runtime: self.runtime.clone(),
             pace: self.pace.clone(),
             network_mode: self.network_mode.clone(),
@@ -225,6 +225,16 @@ impl ApiClient {
     /// Waits for `work`, until all calls are ended or the network may not be used.
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         self.runtime.block_on(self.unless_ended(work))
+    }
+
+    /// Returns the runtime that drives the connections.
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// Returns false once all calls are ended, and while the network may not be used.
+    pub(crate) fn may_call(&self) -> bool {
+        !*self.ended.borrow() && *self.network_mode.borrow() != NetworkMode::Offline
     }
 
     /// Carries out `work`, until all calls are ended or the network may not be used.

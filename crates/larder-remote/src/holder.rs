@@ -1,20 +1,25 @@
-//! Sends chunks of files that stay on this device, whenever its server requests them, over a WebSocket.
-//! Source: crates/larder-protocol/PROTOCOL.md § Held contents.
+//! Sends chunks of this device whenever its server requests them, over a WebSocket. Source:
+//! crates/larder-protocol/PROTOCOL.md § Held contents.
+//!
+//! Reading must never wait for sending, which a limit can delay: the server says there who has lost access.
 
 use crate::connection::{ApiRequest, Purpose};
 use crate::news_stream::{Socket, socket, upgrade_fields};
 use crate::origin::HttpOrigin;
 use crate::rate_limits::{Flow, ResponsePacer};
 use bytes::Bytes;
-use futures_util::{FutureExt, SinkExt, StreamExt};
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt, StreamExt};
 use http::StatusCode;
-use larder_core::{ChunkId, NodeId, Result};
-use larder_protocol::{ChunkCall, ChunkReply, SendingPause, WireHolderState};
+use larder_core::{ChunkId, Error, NodeId, Result};
+use larder_protocol::{ChunkCall, ChunkReply, PEERS_MAX_BYTES, SendingPause, WireHolderState};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::sync::Notify;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 /// Interval at which an idle device checks whether a pause of sending has begun or ended.
 const STATE_CHECK: Duration = Duration::from_secs(1);
@@ -27,39 +32,49 @@ const CALLS_MAX: usize = 64;
 type FindChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>);
 /// Returns the present pause of sending, if there is one.
 type FindPause<'a> = &'a dyn Fn() -> Option<SendingPause>;
+/// The calls that are not answered completely, each with the number of chunks that were sent.
+type Calls = Mutex<VecDeque<(ChunkCall, usize)>>;
 
 /// A connection over which this device answers.
-struct Session<'a> {
-    origin: &'a HttpOrigin,
-    socket: Socket,
-    /// The calls that are not answered completely, each with the number of chunks that were sent.
-    calls: VecDeque<(ChunkCall, usize)>,
-    paid: ResponsePacer,
-    received_at: Instant,
+pub(crate) struct HolderSession<'a> {
+    pub(crate) origin: &'a HttpOrigin,
+    /// The call that opens it, in the project.
+    pub(crate) path: &'a str,
+    pub(crate) find: FindChunk<'a>,
+    pub(crate) pause: FindPause<'a>,
+    /// Adds to a state what the server does not have yet.
+    pub(crate) add_news: &'a mut dyn FnMut(&mut WireHolderState),
+    /// Gets each text of the server, and an empty one for a heartbeat.
+    pub(crate) received: &'a dyn Fn(&str),
+    /// Notified when there is something to send.
+    pub(crate) wake: &'a Notify,
 }
 
 impl HttpOrigin {
-    /// Answers requests for chunks until the connection ends.
+    /// Answers requests for chunks of published files until the connection ends.
     pub(crate) fn serve_chunks(&self, find: FindChunk<'_>, pause: FindPause<'_>) -> Result<()> {
-        self.connection().block_on(async {
-            let socket = self.open_holder().await?;
-            let paid = ResponsePacer { meter: self.connection().pace.stream(Flow::Up), urgency: None };
-            let received_at = Instant::now();
-            let session = Session { origin: self, socket, calls: VecDeque::new(), paid, received_at };
-            session.run(find, pause).await
-        })
+        let session = HolderSession {
+            origin: self,
+            path: "/holder",
+            find,
+            pause,
+            add_news: &mut |_| {},
+            received: &|_| {},
+            wake: &Notify::new(),
+        };
+        self.connection().block_on(session.run())
     }
 
-    async fn open_holder(&self) -> Result<Socket> {
+    async fn open_holder(&self, path: &str) -> Result<Socket> {
         let connection = self.connection();
         let purpose = Purpose { lasts: true, ..Purpose::default() };
         let key = generate_key();
         let fields = upgrade_fields(&key);
-        let path = self.path("/holder");
+        let path = self.path(path);
         let request = ApiRequest { path: &path, fields: &fields, purpose, ..ApiRequest::default() };
         let head = connection.ask(request).await?;
         if head.answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return socket(connection, head.answer, &key, ChunkCall::MAX_BYTES).await;
+            return socket(connection, head.answer, &key, PEERS_MAX_BYTES.max(ChunkCall::MAX_BYTES)).await;
         }
         // The server refuses, or something on the way does not support WebSockets.
         connection.expect_type(head, "", purpose).await?;
@@ -67,77 +82,107 @@ impl HttpOrigin {
     }
 }
 
-impl Session<'_> {
-    async fn run(mut self, find: FindChunk<'_>, pause: FindPause<'_>) -> Result<()> {
-        let mut state = WireHolderState::default();
+impl HolderSession<'_> {
+    /// Opens the connection, and serves it until it ends.
+    ///
+    /// # Errors
+    /// Errors as for every call; `Denied` if the device loses access.
+    pub(crate) async fn run(mut self) -> Result<()> {
+        let (sink, stream) = self.origin.open_holder(self.path).await?.split();
+        let calls = Calls::default();
+        let reading =
+            CallReader { origin: self.origin, received: self.received, wake: self.wake, calls: &calls };
+        tokio::select! {
+            biased;
+            ended = reading.run(stream) => ended,
+            ended = self.answer(sink, &calls) => ended,
+        }
+    }
+
+    /// Sends changes of the state, and the chunks of the oldest call.
+    async fn answer(&mut self, mut sink: SplitSink<Socket, Message>, calls: &Calls) -> Result<()> {
+        let connection = self.origin.connection();
+        let mut paid = ResponsePacer { meter: connection.pace.stream(Flow::Up), urgency: None };
+        let mut reported = None;
         loop {
-            let now = WireHolderState::new(pause(), self.origin.listener());
-            let paused = now.paused;
-            if state.paused != paused {
+            let pause = (self.pause)();
+            if pause.is_some() {
                 // The server ends its calls when it learns of the pause.
-                self.calls.clear();
+                calls.lock().clear();
             }
-            if state != now {
-                state = now;
+            let mut state = WireHolderState::new(pause);
+            (self.add_news)(&mut state);
+            if reported != pause || state.neighbourhood.is_some() || state.summary.is_some() {
+                reported = pause;
                 let text = serde_json::to_string(&state).expect("plain values become JSON");
-                self.send(Message::text(text)).await?;
+                sink.send(Message::text(text)).await.map_err(|error| connection.peer.unreachable(error))?;
             }
-            let received = if self.calls.is_empty() {
-                tokio::time::timeout(STATE_CHECK, self.socket.next()).await.ok()
-            } else {
-                // Takes only messages that have arrived: they may cancel some of the work. A timeout of zero
-                // would last 1 to 2 ms, and reading and sending a chunk takes half of one.
-                self.socket.next().now_or_never()
+            let Some(message) = self.next_reply(calls) else {
+                // Either way, the state is checked.
+                let _ = tokio::time::timeout(STATE_CHECK, self.wake.notified()).await;
+                continue;
             };
-            match received {
-                Some(message) => match message.transpose() {
-                    Ok(None | Some(Message::Close(_))) => return Ok(()),
-                    Ok(Some(message)) => self.take(&message, paused)?,
-                    Err(error) => return Err(self.origin.connection().peer.unreachable(error)),
-                },
-                None if self.received_at.elapsed() > SILENCE_MAX => {
-                    return Err(self.origin.connection().peer.timed_out());
-                }
-                None => {}
-            }
-            self.answer_next(find).await?;
+            let length = message.len() - ChunkReply::HEAD_BYTES;
+            sink.send(Message::binary(message)).await.map_err(|error| connection.peer.unreachable(error))?;
+            paid.pay(length).await;
+            // Messages that have arrived may cancel some of the work.
+            tokio::task::yield_now().await;
         }
     }
 
-    /// Records a message of the server.
-    fn take(&mut self, message: &Message, paused: bool) -> Result<()> {
-        self.received_at = Instant::now();
-        self.origin.connection().note_received();
-        let Message::Binary(bytes) = message else { return Ok(()) };
-        let call = ChunkCall::decode(bytes)?;
-        if call.ids.is_empty() {
-            self.calls.retain(|(other, _)| other.number != call.number);
-        } else if self.calls.len() == CALLS_MAX {
-            return Err(self.origin.invalid_response("too many requests for chunks"));
-        } else if !paused {
-            self.calls.push_back((call, 0));
-        }
-        Ok(())
-    }
-
-    /// Sends the next chunk of the oldest call.
-    async fn answer_next(&mut self, find: FindChunk<'_>) -> Result<()> {
-        let Some((call, sent)) = self.calls.front_mut() else { return Ok(()) };
+    /// Returns the next chunk of the oldest call, if there is one.
+    fn next_reply(&mut self, calls: &Calls) -> Option<Vec<u8>> {
+        let mut calls = calls.lock();
+        let (call, sent) = calls.front_mut()?;
         let reply = ChunkReply { number: call.number, index: *sent as u32, body: Bytes::new() };
         // The chunk is read into the message, so that it need not be copied there.
         let mut message = reply.encode();
-        find(call.node, &call.ids[*sent], &mut message);
+        (self.find)(call.node, &call.ids[*sent], &mut message);
         *sent += 1;
         if *sent == call.ids.len() {
-            self.calls.pop_front();
+            calls.pop_front();
         }
-        let length = message.len() - ChunkReply::HEAD_BYTES;
-        self.send(Message::binary(message)).await?;
-        self.paid.pay(length).await;
-        Ok(())
+        Some(message)
+    }
+}
+
+/// Takes the messages of the server.
+struct CallReader<'a> {
+    origin: &'a HttpOrigin,
+    received: &'a dyn Fn(&str),
+    wake: &'a Notify,
+    calls: &'a Calls,
+}
+
+impl CallReader<'_> {
+    async fn run(&self, mut stream: SplitStream<Socket>) -> Result<()> {
+        let connection = self.origin.connection();
+        loop {
+            let message = tokio::time::timeout(SILENCE_MAX, stream.next()).await;
+            let message = message.map_err(|_| connection.peer.timed_out())?.transpose();
+            match message.map_err(|error| connection.peer.unreachable(error))? {
+                Some(Message::Close(Some(frame))) if frame.code == CloseCode::Policy => {
+                    return Err(Error::denied("this device has lost its access"));
+                }
+                None | Some(Message::Close(_)) => return Ok(()),
+                Some(Message::Binary(bytes)) => self.take(ChunkCall::decode(&bytes)?)?,
+                Some(Message::Text(text)) => (self.received)(&text),
+                Some(_) => (self.received)(""),
+            }
+            connection.note_received();
+        }
     }
 
-    async fn send(&mut self, message: Message) -> Result<()> {
-        self.socket.send(message).await.map_err(|error| self.origin.connection().peer.unreachable(error))
+    fn take(&self, call: ChunkCall) -> Result<()> {
+        let mut calls = self.calls.lock();
+        if call.ids.is_empty() {
+            calls.retain(|(other, _)| other.number != call.number);
+        } else if calls.len() == CALLS_MAX {
+            return Err(self.origin.invalid_response("too many requests for chunks"));
+        } else {
+            calls.push_back((call, 0));
+            self.wake.notify_one();
+        }
+        Ok(())
     }
 }

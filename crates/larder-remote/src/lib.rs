@@ -3,7 +3,7 @@
 //! cancelled.
 //!
 //! - [`HttpOrigin`] implements [`larder_protocol::Origin`]. It decides neither what to fetch nor when to try
-//!   again. `calls` counts what it does.
+//!   again. `calls` counts what it does, and `peers` takes chunks from other devices.
 //! - `rest` has the calls of the REST API. [`transfer`] sends and receives files with them, [`scheduled`]
 //!   runs the schedules of this device, and `account` follows the projects of its user.
 
@@ -12,13 +12,14 @@ mod calls;
 mod chunk_connection;
 mod connection;
 mod connector;
-mod direct;
 mod file_chunks;
 mod holder;
 mod known_holders;
 mod news_stream;
 mod origin;
 mod peer;
+mod peer_socket;
+mod peers;
 mod rate_limits;
 mod response;
 mod response_timeout;
@@ -34,6 +35,8 @@ pub use calls::{CallCounts, CountedOrigin};
 pub use connection::ApiClient;
 pub use origin::HttpOrigin;
 pub use peer::{Credentials, Session, TokenSource};
+pub use peer_socket::PeerSocket;
+pub use peers::{Neighbour, PeerStatus, Peers, PeersStatus};
 pub use rate_limits::{Flow, RateLimiter, StreamLimiter, Unlimited};
 pub use saved::save_json;
 pub use tls::{DistrustedCertificate, TrustAnchor, TrustSource, config as tls_config};

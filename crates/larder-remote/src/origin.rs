@@ -2,25 +2,26 @@
 
 use crate::chunk_connection::{ChunkConnections, ChunkFetch};
 use crate::connection::ApiClient;
-use crate::direct::DirectDevices;
 use crate::known_holders::KnownHolders;
 use crate::news_stream::NewsStream;
+use crate::peers::{PeerFetch, Peers};
 use bytes::Bytes;
 use http::Method;
 use larder_core::{
     ChunkId, Cursor, DrivePath, Error, KeepHeld, Name, NodeId, NodeWithXattrs, OutboxEntry, Result, percent,
 };
+use larder_drive::Clock;
 use larder_messages::{DeviceOrders, DeviceReport};
 use larder_policy::NetworkMode;
 use larder_protocol::{
     Cancel, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteChange, RemoteProject,
-    RulesRecord, SendingPause, WaitOutcome, WireChange, WireChanges, WireEntry, WireFound, WireListener,
-    WirePage, WireProject, WireRulesUpdate, WireSpace, WireWays, cursor_of, cursor_text, name_of, number,
-    text_of,
+    RulesRecord, SendingPause, WaitOutcome, WireChange, WireChanges, WireEntry, WireFound, WirePage,
+    WireProject, WireRulesUpdate, WireSpace, cursor_of, cursor_text, name_of, number, text_of,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -34,10 +35,8 @@ pub struct HttpOrigin {
     connection: ApiClient,
     chunk_connections: ChunkConnections,
     /// The devices that send chunks in place of the server.
-    direct: DirectDevices,
+    peers: Peers,
     known_holders: KnownHolders,
-    /// The address at which this device listens for readers, if it holds contents of the project.
-    listener: Mutex<Option<WireListener>>,
     /// The name of the project, percent-encoded.
     project: String,
     /// The notification stream of the last wait, if it is still open.
@@ -54,9 +53,8 @@ impl HttpOrigin {
         Self {
             connection,
             chunk_connections: ChunkConnections::default(),
-            direct: DirectDevices::default(),
+            peers: Peers::new(),
             known_holders: KnownHolders::default(),
-            listener: Mutex::default(),
             project: percent::encoded(project),
             news_stream: Mutex::new(None),
             plain: AtomicBool::new(false),
@@ -83,14 +81,15 @@ impl HttpOrigin {
         self.connection.set_network_mode(mode);
     }
 
-    /// Sets the address at which readers in the same network can reach this device. The server gets it while
-    /// this device sends chunks with [`Origin::serve`].
-    pub fn announce(&self, listener: Option<WireListener>) {
-        *self.listener.lock() = listener;
+    /// Returns the other devices of the project in this network. It has none without a
+    /// [`PeerSocket`](crate::PeerSocket).
+    pub fn peers(&self) -> &Peers {
+        &self.peers
     }
 
-    pub(crate) fn listener(&self) -> Option<WireListener> {
-        self.listener.lock().clone()
+    /// Stores the list of peers in the directory `data` from now on, and uses the one that is there.
+    pub fn keep_peers_in(&self, data: &Path, clock: Clock) {
+        self.peers.keep_in(&self.connection, data, clock);
     }
 
     /// Returns the id of the project, which stays the same when its name changes.
@@ -165,22 +164,9 @@ impl Origin for HttpOrigin {
         arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
     ) -> Result<()> {
         let path = self.path(&format!("/nodes/{of}/chunks"));
-        let wanted = ChunkFetch { of, ids, cancel };
-        let first = format!("{path}?direct={}", self.direct.failed());
-        let Some(json) = self.chunk_connections.fetch(&self.connection, &first, &wanted, arrived)? else {
-            return Ok(());
-        };
-        let found = serde_json::from_slice::<WireWays>(&json);
-        let found = found.map_err(|e| self.invalid_response("invalid JSON").with_source(e))?;
-        let count = self.direct.fetch(&self.connection, &found.ways, &wanted, arrived)?;
-        if count == ids.len() {
-            return Ok(());
-        }
-        let rest = ChunkFetch { ids: &ids[count..], ..wanted };
-        let relayed = self
-            .chunk_connections
-            .fetch(&self.connection, &path, &rest, &mut |at, body| arrived(count + at, body))?;
-        relayed.map_or(Ok(()), |_| Err(self.invalid_response("no chunks")))
+        let wanted = ChunkFetch { of, ids, cancel, peer_limit: None };
+        let Self { peers, connection: server, chunk_connections: connections, .. } = self;
+        PeerFetch { peers, server, connections, path: &path, wanted }.run(arrived)
     }
 
     fn file_chunks(

@@ -6,6 +6,7 @@
 //! - [`conflict`] resolves conflicts when the server refuses changes.
 //! - [`Pinner`] fetches pinned files, and [`Evictor`] drops chunks when the cache is full.
 //! - [`Publication`] shows a local folder in a project, while its content stays on the device.
+//! - [`GivenChunks`] are those that the device gives to its peers.
 //! - [`PathResidency`] says how much of a path is on the device.
 //! - [`Download`] completes ordinary files, and [`folder`] synchronises ordinary folders, without a mirror.
 //!   [`FolderWatcher`] reports changes in them.
@@ -23,6 +24,7 @@ mod download;
 pub mod evictor;
 pub mod folder;
 mod follower;
+mod given;
 pub mod mirror;
 pub mod outbox;
 mod parallel;
@@ -38,9 +40,10 @@ pub use conflict::{ConflictPolicy, ResolveOptions, RetryStage};
 pub use download::{Download, PART_SUFFIX};
 pub use evictor::Evictor;
 pub use follower::{FeedFollower, catch_up};
+pub use given::GivenChunks;
 pub use mirror::{Mirror, PushOutcome};
 pub use pinner::Pinner;
-pub use publish::{FindChunk, Publication, PublishSettings, PublishStatus};
+pub use publish::{Publication, PublishSettings, PublishStatus};
 pub use push::{ConflictSettings, Label, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader};
 pub use residency::PathResidency;
 pub use shared_ids::SharedIds;

@@ -45,7 +45,7 @@ pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD};
 pub use audit::{AuditFilter, AuditLog};
 pub use callers::{AccountStamp, Caller, Callers, OPERATOR, PRESENCE, Proof, SERVER, STRANGER};
 pub use drives::Drives;
-pub use holders::{ChunksOfFile, HolderConnection, Holders, ListedHolder};
+pub use holders::{CacheLink, Caches, HolderConnection, Holders, ListedHolder};
 pub use idempotency::{FirstAnswer, MultiStepRequest, RepeatableRequest, Repeats, RequestName, StepIds};
 pub use invites::{Invites, Joined, SignUp};
 pub use larder_messages::{

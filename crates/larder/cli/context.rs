@@ -30,6 +30,11 @@ pub struct CliContext {
 }
 
 impl CliContext {
+    /// Returns true if the command may take chunks from peers.
+    pub fn has_peers(&self) -> bool {
+        self.config.has_peers(&self.common)
+    }
+
     /// Loads the configuration file and starts the log.
     ///
     /// # Errors

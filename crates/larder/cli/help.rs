@@ -15,9 +15,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Settings that belong in the configuration file. Only man pages and the guide show them as options.
-const SETTINGS: [&str; 22] = [
+const SETTINGS: [&str; 24] = [
     "audit_days",
     "cache_mib",
+    "direct_port",
     "indexers",
     "oidc_client_id",
     "oidc_client_secret",
@@ -25,6 +26,7 @@ const SETTINGS: [&str; 22] = [
     "oidc_label",
     "oidc_link_by_email",
     "oidc_sign_up",
+    "peers",
     "reader_deadline",
     "requests_per_user",
     "room_bandwidth",

@@ -84,6 +84,8 @@ struct ConfigFile {
     cache_size: Option<String>,
     #[serde(default, deserialize_with = "list")]
     indexers: Option<Vec<String>>,
+    peers: Option<bool>,
+    direct_port: Option<u16>,
 }
 
 /// Reads a list. A single text stands for a list, too, with commas as on the command line.
@@ -128,6 +130,8 @@ pub struct StoreSettings {
     pub indexers: Option<Vec<String>>,
     /// True if files that rules pin are fetched. A published folder has them already.
     pub keeps_pinned: bool,
+    /// The first port for peers, or 0 for any; `None` if the device has no peers.
+    pub peer_port: Option<u16>,
 }
 
 impl Config {
@@ -175,6 +179,11 @@ impl Config {
         common.log.clone().or_else(|| self.file.log.clone())
     }
 
+    /// Returns true if this device exchanges chunks with its peers.
+    pub fn has_peers(&self, common: &Common) -> bool {
+        common.peers.or(self.file.peers).unwrap_or(true)
+    }
+
     /// Returns the settings of the store.
     ///
     /// # Errors
@@ -210,6 +219,9 @@ impl Config {
             audit_ns: i64::from(audit_days) * DAY_NS,
             cache_bytes: cache_mib as usize * (1 << 20),
             keeps_pinned: true,
+            peer_port: self
+                .has_peers(common)
+                .then(|| common.direct_port.or(self.file.direct_port).unwrap_or(0)),
         })
     }
 

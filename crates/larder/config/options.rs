@@ -52,6 +52,13 @@ pub struct Common {
     /// fetches [default: updatedb, the indexers of GNOME and KDE, and thumbnailers]
     #[arg(long, global = true, env = "LARDER_INDEXERS", value_name = "NAMES", value_delimiter = ',')]
     pub indexers: Option<Vec<String>>,
+    /// Exchange the content of files with other devices of a project in the same network [default: true]
+    #[arg(long, global = true, env = "LARDER_PEERS", value_name = "BOOL")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub peers: Option<bool>,
+    /// First port at which a mount or a published folder listens for these devices [default: any]
+    #[arg(long, global = true, env = "LARDER_DIRECT_PORT", value_name = "PORT")]
+    pub direct_port: Option<u16>,
     /// Print answers and errors as JSON, each in one line; a server prints one when it is ready
     #[arg(long, global = true)]
     pub json: bool,

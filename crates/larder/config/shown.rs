@@ -20,6 +20,7 @@ pub fn shown(store: &StoreSettings, server: Option<&ServerSettings>) -> Value {
         "paused_reads_wait": store.fetching.pause_holds_readers,
         "conflicts": format!("{:?}", store.conflicts),
         "indexers": store.indexers.as_ref().map(Vec::len),
+        "has_peers": store.peer_port.is_some(),
         "server": server.map(|server| json!({
             "port": server.listen.port(),
             "is_local_only": server.listen.ip().is_loopback(),

@@ -11,6 +11,7 @@ use crate::time::rfc3339;
 use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, Result, Timestamp};
 use larder_drive::{LocalState, SeenBy};
 use larder_policy::transfer::percent_of;
+use larder_remote::PeersStatus;
 use larder_sync::PublishStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -64,6 +65,9 @@ pub struct StatusAnswer {
     /// The local folder that a mirror publishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub published: Option<PublishStatus>,
+    /// The peers of a mirror, and from where its chunks have come.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peers: Option<PeersStatus>,
     /// Files that could not be stored, with reasons; `None` if there are none.
     pub not_stored: Option<Vec<String>>,
     /// Says which segments of the log are missing.
@@ -241,6 +245,7 @@ impl Operator {
             not_sent: self.not_sent()?,
             refuses_changes: self.opened().sync().and_then(RemoteSession::id_trouble),
             published: self.opened().sync().and_then(RemoteSession::published),
+            peers: self.opened().sync().and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
             limits: self.limits(None)?,

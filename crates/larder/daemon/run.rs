@@ -53,8 +53,6 @@ pub struct DaemonPlan {
     pub mount: Option<MountPlan>,
     /// The local folder to publish, if any.
     pub publish: Option<PublishSettings>,
-    /// The port at which readers in the same network get its files; `None` if they ask the server.
-    pub direct_port: Option<u16>,
     /// Password of the first user; `None` generates one.
     pub admin_password: Option<String>,
     /// The start of commands for this drive, such as `larder --data DIR`.
@@ -125,13 +123,12 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
             (None, Arc::new(metrics))
         }
     };
+    let publishes = plan.publish.is_some();
+    ready.published = plan.publish.as_ref().map(|settings| settings.dir.clone());
+    plan.publish.map_or(Ok(()), |settings| opened.publish(settings))?;
+    opened.meet_peers()?;
     if let Some(mount) = &plan.mount {
         make_mount(mount, &opened, &mounts, &mut ready)?;
-    }
-    let publishes = plan.publish.is_some();
-    if let Some(settings) = plan.publish {
-        ready.published = Some(settings.dir.clone());
-        opened.publish(settings, plan.direct_port)?;
     }
     let serves = http_server.is_some();
     let socket = server::listen(&data)?;

@@ -238,15 +238,19 @@ impl OpenDrive {
         Ok(())
     }
 
-    /// Publishes a local folder in the project that this drive mirrors, until the drive is closed. With
-    /// `direct_port`, readers in the same network get the files there. Must run on a tokio runtime.
+    /// Publishes a local folder in the project that this drive mirrors, until the drive is closed.
     ///
     /// # Errors
-    /// `Invalid` for a drive that mirrors no server; errors from listening, and from starting threads.
-    pub fn publish(&self, settings: PublishSettings, direct_port: Option<u16>) -> Result<()> {
-        let sync = self.sync.as_ref().ok_or_else(|| Error::invalid("this drive mirrors no server"))?;
-        sync.publish(settings)?;
-        direct_port.map_or(Ok(()), |port| sync.serve_directly(self.data(), port))
+    /// `Invalid` for a drive that mirrors no server; errors from starting threads.
+    pub fn publish(&self, settings: PublishSettings) -> Result<()> {
+        self.sync.as_ref().ok_or_else(|| Error::invalid("this drive mirrors no server"))?.publish(settings)
+    }
+
+    /// Lets a mirror exchange chunks with its peers, if the settings allow that. Must run on a tokio runtime,
+    /// and after [`OpenDrive::publish`].
+    pub fn meet_peers(&self) -> Result<()> {
+        let Some((sync, port)) = self.sync.as_ref().zip(self.settings.peer_port) else { return Ok(()) };
+        sync.meet_peers(&self.maintenance, self.data(), port)
     }
 
     /// Returns what keeps a mirror in sync; `None` for a drive that mirrors no server.

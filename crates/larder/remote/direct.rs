@@ -1,11 +1,11 @@
-//! Lets devices in the same network read published files from this machine, without the server in between.
+//! Gives chunks to the peers of this device, without the server in between. Source:
+//! crates/larder-protocol/PROTOCOL.md § Peers.
 //!
-//! Readers learn from the server where this machine is. It sends nothing but chunks, and only those for which
-//! the server has signed the request: see [`WireListener`].
+//! It answers only requests with the pass of a device that the server has introduced. A stranger must learn
+//! nothing, and must not take the place of a peer.
 
-use crate::random;
-use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{Request, Response, StatusCode, Uri};
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue};
+use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body, Bytes, Frame, Incoming};
 use hyper::server::conn::http1;
@@ -15,223 +15,309 @@ use larder_core::{ChunkId, Error, NodeId, Result, hex};
 use larder_http::system::accept::next_connection;
 use larder_http::tls::self_signed::{self, OUTSIDE, own_address};
 use larder_http::tls::{FINGERPRINT, Tls};
-use larder_protocol::{ABSENT_CHUNK, CHUNK_ID_BYTES, FETCHED_MAX, WireListener, is_local};
+use larder_protocol::{ABSENT_CHUNK, CHUNK_ID_BYTES, FETCHED_MAX, WireListener, is_local, is_one_network};
 use larder_remote::{Flow, HttpOrigin, RateLimiter};
-use larder_sync::FindChunk;
-use parking_lot::Mutex;
+use larder_sync::GivenChunks;
 use rustix::net::sockopt::set_tcp_user_timeout;
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::MissedTickBehavior;
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// The most connections: those of eight devices.
-const CONNECTIONS_MAX: usize = 64;
+/// The most connections of peers, and the most that have not shown a pass yet.
+const CONNECTIONS_MAX: usize = 96;
+/// The number of ports that are tried from the chosen one on. Each project of a mount has a process.
+const PORTS: u16 = 64;
 /// Maximum time for a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Maximum time for a request, and so also for an idle connection.
 const REQUEST: Duration = Duration::from_secs(30);
+/// The longest request with its head, in bytes.
+const REQUEST_MAX_BYTES: usize = 16 << 10;
 /// Maximum time in which a reader may accept no bytes, in milliseconds.
 const STALL_MS: u32 = 60_000;
-/// Interval at which the server gets a new key, and the present address. A signature is valid for twice that
-/// time.
-const RENEWAL: Duration = Duration::from_secs(60);
+/// Interval at which this machine checks whether it has other addresses.
+const ADDRESS_CHECK: Duration = Duration::from_secs(60);
+/// The longest wait for a new list of chunks. After it, a reader gets the summary of the last one.
+const LIST_WAIT: Duration = Duration::from_millis(200);
+/// The list of chunks is made again for a reader after this many times its duration.
+const LIST_REST: u32 = 10;
 /// The port in addresses to which nothing is sent: discard, RFC 863.
 const NO_PORT: u16 = 9;
 /// The media type of chunks.
 const BYTES: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// The chunks for readers, and the server that sends readers here.
+/// The chunks for peers, and the server that introduces them.
 pub struct DirectParts {
-    /// Finds chunks of published files.
-    pub find: FindChunk,
+    pub given: Arc<GivenChunks>,
     /// Limits the rate.
     pub pace: Arc<dyn RateLimiter>,
-    /// The server, which gets the address and the keys.
+    /// Knows the peers.
     pub origin: Arc<HttpOrigin>,
     /// The URL of the server.
     pub server: String,
 }
 
-/// A listening socket for readers in the same network.
-pub struct DirectServer(JoinHandle<()>);
+/// A listening socket for peers.
+pub struct DirectServer([JoinHandle<()>; 2]);
 
 impl DirectServer {
-    /// Listens at `port`, or at any free port for 0. Keeps a certificate in the directory `data`. Must run on
-    /// a tokio runtime.
+    /// Listens at the first free port from `port` on, or at any for 0. Keeps a certificate in the directory
+    /// `data`. Must run on a tokio runtime.
     pub fn start(data: &Path, port: u16, parts: DirectParts) -> Result<Self> {
         let failed = |e| Error::io(format!("--direct-port {port}"), e);
-        let listener = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).map_err(failed)?;
+        let listener = bind(port, parts.origin.peers().last_port()).map_err(failed)?;
         listener.set_nonblocking(true).map_err(failed)?;
         let listener = TcpListener::from_std(listener).map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
+        let port = listener.local_addr().map_err(failed)?.port();
         let tls = Tls::load(self_signed::files(data, Vec::new())?)?;
-        let DirectParts { find, pace, origin, server } = parts;
-        let chunks = Arc::new(SignedChunks { find, pace, announced: Mutex::default() });
-        let listening = DirectListener { chunks, tls, port: address.port(), origin, server };
-        Ok(Self(tokio::spawn(listening.run(listener))))
+        let fingerprint = tls.fingerprint().replace(FINGERPRINT, "");
+        let parts = Arc::new(parts);
+        let announcing = tokio::spawn(parts.clone().announce(port, fingerprint));
+        Ok(Self([announcing, tokio::spawn(parts.accept(listener, tls))]))
     }
 
     /// Closes the socket and all connections.
     pub fn end(&self) {
-        self.0.abort();
+        self.0.iter().for_each(JoinHandle::abort);
     }
 }
 
-/// The task that accepts connections, and reports its address to the server.
-struct DirectListener {
-    chunks: Arc<SignedChunks>,
-    tls: Tls,
-    port: u16,
-    origin: Arc<HttpOrigin>,
-    server: String,
+/// Listens for both versions of IP. Prefers the `last` port, which peers know without the server.
+fn bind(first: u16, last: u16) -> std::io::Result<std::net::TcpListener> {
+    let allowed = first..=if first == 0 { 0 } else { first.saturating_add(PORTS - 1) };
+    let last = (first == 0 || allowed.contains(&last)).then_some(last);
+    let mut bound = Err(ErrorKind::AddrInUse.into());
+    for port in last.into_iter().chain(allowed) {
+        bound = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port));
+        if bound.as_ref().is_err_and(|e| e.kind() != ErrorKind::AddrInUse) {
+            bound = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
+        }
+        if bound.is_ok() {
+            break;
+        }
+    }
+    bound
 }
 
-impl DirectListener {
-    async fn run(self, listener: TcpListener) {
-        let mut connections = JoinSet::new();
-        let mut renewals = tokio::time::interval(RENEWAL);
-        // After a delay, two at once would end the present signatures.
-        renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
+/// Returns an address of each version of IP under which others in a network with this machine reach it: if
+/// possible, that from which it reaches the server, and one of this machine alone only if it has no other.
+async fn addresses_beside(server: &str) -> Vec<IpAddr> {
+    let uri = server.parse::<Uri>().unwrap_or_default();
+    let found = tokio::net::lookup_host((uri.host().unwrap_or_default().trim_matches(['[', ']']), NO_PORT));
+    let outside = OUTSIDE.map(|address| SocketAddr::new(address, NO_PORT));
+    let own = found.await.into_iter().flatten().chain(outside).filter_map(own_address);
+    let mut own: Vec<IpAddr> = own.filter(|own| is_local(*own) || own.is_ipv6()).collect();
+    own.sort_by_key(IpAddr::is_loopback);
+    let Some(first) = own.first().copied() else { return own };
+    let other = own.into_iter().find(|own| own.is_ipv4() != first.is_ipv4() && !own.is_loopback());
+    [first].into_iter().chain(other).collect()
+}
+
+/// A connection, which ends when this is dropped.
+struct OpenConnection {
+    from: IpAddr,
+    /// It has shown the pass of a peer.
+    is_admitted: Arc<AtomicBool>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for OpenConnection {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Makes room for another connection. Peers and others have separate places. Where all are taken, the machine
+/// with the most loses its oldest one.
+fn make_room(open: &mut Vec<OpenConnection>) {
+    open.retain(|connection| !connection.task.is_finished());
+    for kind in [false, true] {
         loop {
-            let (socket, peer) = tokio::select! {
-                connection = next_connection(|| listener.accept()) => connection,
-                _ = renewals.tick() => {
-                    self.announce().await;
-                    continue;
-                }
-            };
-            while connections.try_join_next().is_some() {}
-            if is_near(peer.ip()) && connections.len() < CONNECTIONS_MAX {
-                connections.spawn(self.chunks.clone().serve(socket, self.tls.acceptor()));
+            let all =
+                open.iter().enumerate().filter(|(_, one)| one.is_admitted.load(Ordering::Relaxed) == kind);
+            let all: Vec<(usize, IpAddr)> = all.map(|(at, one)| (at, one.from)).collect();
+            if all.len() < CONNECTIONS_MAX {
+                break;
+            }
+            let busiest =
+                all.iter().rev().max_by_key(|(_, from)| all.iter().filter(|one| one.1 == *from).count());
+            open.remove(busiest.map_or(0, |(at, _)| *at));
+        }
+    }
+}
+
+impl DirectParts {
+    /// Sends the server the addresses of this machine, and their changes.
+    async fn announce(self: Arc<Self>, port: u16, fingerprint: String) {
+        loop {
+            let addresses = addresses_beside(&self.server).await;
+            let addresses = addresses.into_iter().map(|address| SocketAddr::new(address, port)).collect();
+            let publishes = self.given.publishes();
+            self.origin.peers().announce(WireListener {
+                addresses,
+                fingerprint: fingerprint.clone(),
+                publishes,
+            });
+            tokio::time::sleep(ADDRESS_CHECK).await;
+        }
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener, tls: Tls) {
+        let mut open = Vec::new();
+        loop {
+            let (socket, from) = next_connection(|| listener.accept()).await;
+            let from = from.ip();
+            if is_local(from) || socket.local_addr().is_ok_and(|own| is_one_network(own.ip(), from)) {
+                make_room(&mut open);
+                let is_admitted = Arc::<AtomicBool>::default();
+                let task = tokio::spawn(self.clone().serve(socket, tls.acceptor(), is_admitted.clone()));
+                open.push(OpenConnection { from, is_admitted, task });
             }
         }
     }
 
-    /// Gives the server the present address, and a new key.
-    async fn announce(&self) {
-        let fingerprint = self.tls.fingerprint().replace(FINGERPRINT, "");
-        let listener = address_beside(&self.server).await.map(|address| WireListener {
-            address: SocketAddrV4::new(address, self.port),
-            fingerprint,
-            key: hex::digits(&random::array::<32>()),
-        });
-        let mut announced = self.chunks.announced.lock();
-        announced.rotate_right(1);
-        announced[0].clone_from(&listener);
-        drop(announced);
-        self.origin.announce(listener);
-    }
-}
-
-fn is_near(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V4(address) if is_local(address))
-}
-
-/// Returns the address under which others in a network with this machine reach it: if possible, that from
-/// which it reaches the server, and one of this machine alone only if it has no other.
-async fn address_beside(server: &str) -> Option<Ipv4Addr> {
-    let authority = server.parse::<Uri>().ok()?.into_parts().authority?;
-    let host = authority.host().trim_matches(['[', ']']);
-    let found = tokio::net::lookup_host((host, NO_PORT)).await;
-    let outside = OUTSIDE.map(|address| SocketAddr::new(address, NO_PORT));
-    let own = found.into_iter().flatten().chain(outside).filter_map(own_address);
-    let near = own.filter_map(|own| match own {
-        IpAddr::V4(own) if is_local(own) => Some(own),
-        _ => None,
-    });
-    near.min_by_key(Ipv4Addr::is_loopback)
-}
-
-/// The chunks that readers can get.
-struct SignedChunks {
-    find: FindChunk,
-    pace: Arc<dyn RateLimiter>,
-    /// The last two listeners that the server was given, because requests may have been signed with the
-    /// earlier key.
-    announced: Mutex<[Option<WireListener>; 2]>,
-}
-
-impl SignedChunks {
     /// Answers the requests of a connection.
-    async fn serve(self: Arc<Self>, socket: TcpStream, acceptor: TlsAcceptor) {
+    async fn serve(self: Arc<Self>, socket: TcpStream, acceptor: TlsAcceptor, is_admitted: Arc<AtomicBool>) {
         // Without these, the connection is slower, and a reader that accepts nothing keeps its place.
         let _ = socket.set_nodelay(true);
         let _ = set_tcp_user_timeout(&socket, STALL_MS);
         let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(socket)).await else { return };
         let service = service_fn(move |request: Request<Incoming>| {
-            let answer = self.clone().answer(request);
+            let answer = self.clone().admit(request, is_admitted.clone());
             async move { Ok::<_, Infallible>(answer.await) }
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(REQUEST)
+            .max_buf_size(REQUEST_MAX_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         if let Err(error) = connection.await {
             tracing::debug!(%error, "connection failed");
         }
     }
 
-    /// Answers a request as the server does: each chunk follows its length.
-    async fn answer<B>(self: Arc<Self>, request: Request<B>) -> Response<Frames>
-    where
-        B: Body<Data = Bytes>,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        let path = request.uri().path().to_owned();
-        let body = Limited::new(request.into_body(), FETCHED_MAX * CHUNK_ID_BYTES).collect();
-        let body = tokio::time::timeout(REQUEST, body).await.ok().and_then(|body| body.ok());
-        let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-        let ids: Vec<ChunkId> = body.as_chunks::<CHUNK_ID_BYTES>().0.iter().map(|id| ChunkId(*id)).collect();
-        let node = self.announced.lock().iter().flatten().find_map(|known| known.admitted(&path, &ids));
-        // One chunk is read while the one before is sent.
-        let (sender, frames) = mpsc::channel(1);
-        let mut response = Response::new(Frames(frames));
-        match node {
-            Some(node) => {
-                response.headers_mut().insert(CONTENT_TYPE, BYTES);
-                tokio::spawn(self.send(node, ids, sender));
-            }
-            None => *response.status_mut() = StatusCode::FORBIDDEN,
-        }
+    /// Answers a request if it has the pass of a peer.
+    async fn admit(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        admitted: Arc<AtomicBool>,
+    ) -> Response<Frames> {
+        let pass = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let pass = pass.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
+        let is_admitted = self.origin.peers().admitted_soon(&pass).await.is_some();
+        admitted.store(is_admitted, Ordering::Relaxed);
+        // One piece is read while the one before is sent.
+        let (frames, body) = mpsc::channel(1);
+        let mut response = Response::new(Frames(body));
+        *response.status_mut() = if !is_admitted {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            StatusCode::FORBIDDEN
+        } else if self.given.pause().is_some() {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else {
+            response.headers_mut().insert(CONTENT_TYPE, BYTES);
+            Reply { parts: self, pass, frames }.begin(request).await
+        };
         response
     }
+}
 
-    /// Returns the length of a chunk, and the chunk.
-    fn frame(&self, node: NodeId, id: &ChunkId) -> Vec<u8> {
-        let _span = tracing::debug_span!("request", %node, chunk = %id).entered();
-        let mut frame = ABSENT_CHUNK.to_le_bytes().to_vec();
-        (self.find)(node, id, &mut frame);
-        if let Some((length, body)) = frame.split_first_chunk_mut::<4>()
-            && !body.is_empty()
-        {
-            *length = (body.len() as u32).to_le_bytes();
-        }
-        frame
-    }
+/// The response to a peer.
+struct Reply {
+    parts: Arc<DirectParts>,
+    /// The pass of the peer.
+    pass: String,
+    frames: mpsc::Sender<Bytes>,
+}
 
-    /// Sends chunks of a published file, until the reader leaves.
-    async fn send(self: Arc<Self>, node: NodeId, ids: Vec<ChunkId>, frames: mpsc::Sender<Bytes>) {
-        let mut meter = self.pace.stream(Flow::Up);
-        for id in ids {
-            let own = self.clone();
-            let Ok(frame) = tokio::task::spawn_blocking(move || own.frame(node, &id)).await else { return };
-            let bytes = frame.len();
-            if frames.send(frame.into()).await.is_err() {
-                return;
+impl Reply {
+    /// Returns the status, and starts to send the body.
+    async fn begin(self, request: Request<Incoming>) -> StatusCode {
+        let (head, body) = request.into_parts();
+        match (head.method, head.uri.path().rsplit_once('/')) {
+            (Method::GET, Some(("/summary", salt))) => self.summary(salt).await,
+            (Method::POST, Some(("/chunks", file))) => {
+                let body = Limited::new(body, FETCHED_MAX * CHUNK_ID_BYTES).collect();
+                let (Ok(file), Ok(Ok(body))) = (file.parse(), tokio::time::timeout(REQUEST, body).await)
+                else {
+                    return StatusCode::BAD_REQUEST;
+                };
+                let ids = body.to_bytes().as_chunks().0.iter().map(|id| ChunkId(*id)).collect();
+                tokio::spawn(self.chunks(NodeId(file), ids));
+                StatusCode::OK
             }
-            meter.moved(bytes);
-            std::future::poll_fn(|context| meter.poll_allowed(context, true, 0)).await;
+            _ => StatusCode::NOT_FOUND,
         }
     }
+
+    /// Sends the summary, unless the peer has it: then it begins with `salt`.
+    async fn summary(self, salt: &str) -> StatusCode {
+        let given = self.parts.given.clone();
+        if given.is_due(LIST_REST) {
+            let given = given.clone();
+            let _ =
+                tokio::time::timeout(LIST_WAIT, tokio::task::spawn_blocking(move || given.refresh())).await;
+        }
+        let Some(summary) = given.summary() else { return StatusCode::SERVICE_UNAVAILABLE };
+        if hex::bytes(salt).is_some_and(|salt| !salt.is_empty() && summary.starts_with(&salt)) {
+            return StatusCode::NO_CONTENT;
+        }
+        // A limit may be so low that the reader would never get it.
+        self.parts.pace.stream(Flow::Up).moved(summary.len());
+        let _ = self.frames.try_send(summary);
+        StatusCode::OK
+    }
+
+    /// Sends chunks as the server does, each after its length.
+    async fn chunks(self, file: NodeId, ids: Vec<ChunkId>) -> Option<()> {
+        for id in ids {
+            let given = self.parts.given.clone();
+            let frame = tokio::task::spawn_blocking(move || frame(&given, file, &id)).await.ok()?;
+            self.send(frame.into()).await?;
+        }
+        Some(())
+    }
+
+    /// Sends bytes as the limits allow. Returns `None` once the peer has left or lost access.
+    async fn send(&self, mut bytes: Bytes) -> Option<()> {
+        let mut meter = self.parts.pace.stream(Flow::Up);
+        while !bytes.is_empty() {
+            let allowed = std::future::poll_fn(|context| meter.poll_allowed(context, false, bytes.len()));
+            let allowed = tokio::select! {
+                allowed = allowed => allowed,
+                () = self.frames.closed() => return None,
+            };
+            let piece = bytes.split_to(allowed.clamp(1, bytes.len()));
+            meter.moved(piece.len());
+            let place = self.frames.reserve().await.ok()?;
+            self.parts.origin.peers().admitted(&self.pass)?.note_sent(piece.len());
+            place.send(piece);
+        }
+        Some(())
+    }
+}
+
+/// Returns the length of a chunk, and the chunk.
+fn frame(given: &GivenChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
+    let _span = tracing::debug_span!("request", node = %file, chunk = %id).entered();
+    let mut frame = ABSENT_CHUNK.to_le_bytes().to_vec();
+    given.find(file, id, &mut frame);
+    if let Some((length, body)) = frame.split_first_chunk_mut::<4>()
+        && !body.is_empty()
+    {
+        *length = (body.len() as u32).to_le_bytes();
+    }
+    frame
 }
 
 /// The body of a response.
@@ -246,51 +332,5 @@ impl Body for Frames {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         self.0.poll_recv(context).map(|frame| frame.map(|bytes| Ok(Frame::data(bytes))))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use http_body_util::Full;
-    use larder_remote::Unlimited;
-
-    #[test]
-    fn only_signed_requests_get_chunks() {
-        let known = ChunkId::from_body(b"abc");
-        let ids = [known, ChunkId::from_body(b"gone")];
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
-        let listener = |key: &str| WireListener { address, fingerprint: String::new(), key: key.to_owned() };
-        let chunks = Arc::new(SignedChunks {
-            find: Box::new(move |node, id, into| {
-                if node == NodeId(7) && *id == known {
-                    into.extend_from_slice(b"abc");
-                }
-            }),
-            pace: Arc::new(Unlimited),
-            announced: Mutex::new([Some(listener("new")), Some(listener("last"))]),
-        });
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
-        let ask = |path: &str, ids: &[ChunkId]| {
-            let body: Vec<u8> = ids.iter().flat_map(|id| id.0).collect();
-            let request =
-                Request::post(path).body(Full::new(Bytes::from(body))).expect("the request is valid");
-            runtime.block_on(async {
-                let response = chunks.clone().answer(request).await;
-                let status = response.status().as_u16();
-                (status, response.into_body().collect().await.expect("the whole body arrives").to_bytes())
-            })
-        };
-        let frames = Bytes::from_static(b"\x03\0\0\0abc\xff\xff\xff\xff");
-        for key in ["new", "last"] {
-            let path = listener(key).way(NodeId(7), &ids).path;
-            assert_eq!(ask(&path, &ids), (200, frames.clone()), "{key}");
-            assert_eq!(ask(&path, &ids[..1]), (403, Bytes::new()), "the signature is for both chunks");
-        }
-        let expired = listener("earlier").way(NodeId(7), &ids).path;
-        for path in [&expired[..], "/", "/7", "/7/0"] {
-            assert_eq!(ask(path, &ids), (403, Bytes::new()), "{path}");
-        }
     }
 }

@@ -3,8 +3,9 @@
 use super::address::RemoteAddress;
 use super::credentials::RegisteredServer;
 use super::direct::{DirectParts, DirectServer};
-use crate::actor;
+use crate::{actor, random};
 use larder_core::{Error, Result, Timestamp};
+use larder_drive::maintenance::Maintenance;
 use larder_drive::{
     Clock, Drive, DriveParts, DriveSettings, Fetch, FilteredCatalog, Placements, Worker, fetch,
 };
@@ -14,12 +15,12 @@ use larder_http::bandwidth::meter::BandwidthMeter;
 use larder_http::system::clock::day;
 use larder_policy::{NetworkMode, Rate};
 use larder_protocol::{Origin, RulesRecord};
-use larder_remote::{CallCounts, CountedOrigin, HttpOrigin};
+use larder_remote::{CallCounts, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus};
 use larder_store::kv_catalog::Transactional;
 use larder_store::{Catalog, ChunkStore};
 use larder_sync::{
-    ConflictPolicy, ConflictSettings, FeedFollower, Label, Mirror, Pinner, Publication, PublishSettings,
-    PublishStatus, Pusher, SyncParts,
+    ConflictPolicy, ConflictSettings, FeedFollower, GivenChunks, Label, Mirror, Pinner, Publication,
+    PublishSettings, PublishStatus, Pusher, SyncParts,
 };
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
@@ -53,8 +54,8 @@ pub struct RemoteSession {
     parts: SyncParts,
     /// The publication of a local folder, if there is one.
     publication: OnceLock<Publication>,
-    /// The server that sends published files to readers in the same network, if that is allowed.
-    direct: OnceLock<DirectServer>,
+    /// The connection that introduces peers, and the listener for them, if this device has peers.
+    peers: OnceLock<(PeerSocket, Option<DirectServer>)>,
     http: Arc<HttpOrigin>,
     /// The same server, for all calls.
     origin: Arc<CountedOrigin>,
@@ -133,7 +134,7 @@ impl RemoteSession {
             mirror,
             parts,
             publication: OnceLock::new(),
-            direct: OnceLock::new(),
+            peers: OnceLock::new(),
             http,
             origin: counted,
             follower,
@@ -162,21 +163,24 @@ impl RemoteSession {
         })
     }
 
-    /// Lets readers in the same network fetch the files of the published folder from this machine, at `port`.
-    /// The directory `data` keeps a certificate. Must run on a tokio runtime.
-    pub fn serve_directly(&self, data: &Path, port: u16) -> Result<()> {
-        let Some(publication) = self.publication.get() else { return Ok(()) };
-        let meter = BandwidthMeter::new(self.limiter.top().clone(), self.limiter.accounts().clone());
-        let parts = DirectParts {
-            find: publication.finder(),
-            pace: Arc::new(meter),
-            origin: self.http.clone(),
-            server: self.server.clone(),
-        };
-        let server = DirectServer::start(data, port, parts)?;
-        // There is only one publication, so this cannot fail.
-        let _ = self.direct.set(server);
+    /// Exchanges chunks of the mirror that `jobs` maintain with its peers, and listens for them from `port`
+    /// on. The directory `data` keeps their list and a certificate. Must run on a tokio runtime.
+    pub fn meet_peers(&self, jobs: &Maintenance, data: &Path, port: u16) -> Result<()> {
+        self.http.keep_peers_in(data, Clock::system());
+        let given = Arc::new(GivenChunks::new(jobs, self.publication.get(), random::fill));
+        let socket = PeerSocket::start(&self.http, Some(given.clone()), random::jitter)?;
+        let pace = Arc::new(BandwidthMeter::new(self.limiter.top().clone(), self.limiter.accounts().clone()));
+        let parts = DirectParts { given, pace, origin: self.http.clone(), server: self.server.clone() };
+        // A mount works without it, and still takes chunks.
+        let listener = DirectServer::start(data, port, parts)
+            .inspect_err(|error| tracing::warn!(%error, "cannot listen for peers"));
+        self.peers.get_or_init(|| (socket, listener.ok()));
         Ok(())
+    }
+
+    /// Returns from where chunks have come, if this device has peers.
+    pub fn peers(&self) -> Option<PeersStatus> {
+        self.peers.get().map(|_| self.http.peers().status())
     }
 
     /// Returns the state of the published folder, if there is one.
@@ -265,7 +269,10 @@ impl RemoteSession {
     /// Stops both directions.
     pub fn end(&self) {
         self.pusher.stop();
-        self.direct.get().into_iter().for_each(DirectServer::end);
+        if let Some((socket, listener)) = self.peers.get() {
+            listener.iter().for_each(DirectServer::end);
+            socket.end();
+        }
         if let Some(publication) = self.publication.get() {
             publication.end();
         }

@@ -180,6 +180,8 @@ impl Place {
         if self.configuration().exists() {
             command.env("LARDER_CONFIG", self.configuration());
         }
+        // All devices of tests are in one network, and most tests count on what comes from the server.
+        command.env("LARDER_PEERS", "false");
         command.envs(self.variables.iter().copied());
         for variable in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "NOTIFY_SOCKET"] {
             command.env_remove(variable);

@@ -114,8 +114,22 @@ impl Api {
     /// # Errors
     /// 429 beyond the limit.
     pub fn take_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
+        self.take_slot_as(&caller.user, caller)
+    }
+
+    /// Does the same for a connection to learn of peers. A mount has one beside each stream of news, so they
+    /// are counted apart.
+    ///
+    /// # Errors
+    /// 429 beyond the limit.
+    pub fn take_peer_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
+        // No name of a user has a line break.
+        self.take_slot_as(&format!("{}\npeers", caller.user), caller)
+    }
+
+    fn take_slot_as(&self, key: &str, caller: &Caller) -> Result<StreamSlot, Failure> {
         let max = self.settings().streams;
-        self.streams().slots.take(&caller.user, max).ok_or_else(|| {
+        self.streams().slots.take(key, max).ok_or_else(|| {
             let what = format!("user {} already has {max} streams open", caller.user);
             Failure::new(StatusCode::TOO_MANY_REQUESTS, ErrorKind::RateLimited, what)
                 .header(header::RETRY_AFTER, RETRY_AFTER_S.into())

@@ -40,7 +40,7 @@ enum Sent {
 /// The calls, as the protocol names them. Those below `/devices/ID` are about `home`, of which the viewer,
 /// the editor and the admin are members, but not the owner of the project. The last one changes the owner's
 /// password.
-const EXPECTED: [(&str, Sent, Row); 23] = [
+const EXPECTED: [(&str, Sent, Row); 24] = [
     ("GET /projects/PROJECT", Sent::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", Sent::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID/entries", Sent::Nothing, READ),
@@ -61,6 +61,7 @@ const EXPECTED: [(&str, Sent, Row); 23] = [
         [401, 403, 400, 400, 404, 404, 401, 401, 403, 400, 401],
     ),
     ("GET /projects/PROJECT/holder", Sent::Nothing, [401, 403, 426, 426, 404, 404, 401, 401, 403, 426, 401]),
+    ("GET /projects/PROJECT/peers", Sent::Nothing, [401, 426, 426, 426, 404, 404, 401, 401, 426, 426, 401]),
     (
         "GET /projects/PROJECT/devices/ID/rules",
         Sent::Nothing,

@@ -2,21 +2,17 @@
 
 mod edited;
 mod hostile;
+mod peers;
 mod rejected;
 mod transfers;
 
-use crate::support::{Answer, World, chunks_path, frames, joined, name, random};
-use bytes::Bytes;
-use http::Request;
-use http_body_util::Full;
+use crate::support::{Answer, World, frames, name, random};
 use larder_core::{
     ChunkId, ErrorKind, Extent, Head, KeepHeld, Node, NodeContent, NodeId, NodeKind, OpId, ProjectNumber,
     Timestamp,
 };
 use larder_policy::{TransferSource, TransferState};
-use larder_protocol::{
-    ChunkReply, HeldFile, SendingPause, WireHeld, WireHolderState, WireListener, WireOutboxEntry, WireWays,
-};
+use larder_protocol::{ChunkReply, HeldFile, SendingPause, WireHeld, WireHolderState, WireOutboxEntry};
 use larder_store::Op;
 use larder_store::catalog::{NewNode, NewRecord, OutboxEntry, OutboxStep, RecordTable};
 use larder_store::faulty::StoreCall;
@@ -246,7 +242,7 @@ fn readers_learn_when_a_device_sends_again() {
     // Returns the time to wait, in seconds, if the pause ends `left_s` seconds from now.
     let wait_s = |left_s: Option<i64>| {
         let until = left_s.map(|left_s| Timestamp::new(world.clock.now().secs() + left_s, 0));
-        connection.set_state(WireHolderState::new(Some(SendingPause { until }), None));
+        connection.set_state(WireHolderState::new(Some(SendingPause { until })));
         let refused = owner.read(&world);
         let wait_s: i64 =
             refused.header("retry-after").expect("there is a time").parse().expect("the text is a number");
@@ -317,44 +313,6 @@ fn a_requested_file_waits_for_the_device_that_has_it() {
 fn at(caller: &Caller, address: &str) -> Caller {
     let client = RequestClient::new(address.parse().expect("the address is valid"), b"", "");
     Caller { client: Some(Arc::new(client)), ..caller.clone() }
-}
-
-#[test]
-fn readers_in_the_network_of_a_holder_learn_where_it_is() {
-    let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Never);
-    let caller = at(&owner.caller, "192.168.1.5");
-    let (connection, _calls) = world.team.holders().connect(&caller, HOME).expect("the device connects");
-    let address = "192.168.1.5:4040".parse().expect("the address is valid");
-    let listener = WireListener { address, fingerprint: "ab".repeat(32), key: "secret".to_owned() };
-    let set_paused = |paused| {
-        connection.set_state(WireHolderState { paused, until: None, listener: Some(listener.clone()) })
-    };
-    assert!(!set_paused(false));
-    // The server asks this connection, because it is newer.
-    let asked = owner.serve(&world, |body, _| body.to_vec());
-
-    let ids = [ChunkId::from_body(&owner.body)];
-    let reader = registered(&world).1;
-    let request = |from: &str, query: &str| {
-        let request = Request::post(format!("{}{query}", chunks_path(owner.file.id)));
-        let request = request.header("Content-Type", "application/octet-stream");
-        let request = request.body(Full::new(Bytes::from(joined(&ids)))).expect("the request is valid");
-        world.answer(world.runtime.block_on(world.api.handle(request, Ok(at(&reader, from)))))
-    };
-    let near = request("192.168.1.9", "?direct=");
-    let found: WireWays = serde_json::from_slice(&near.body).expect("the content is valid JSON");
-    assert_eq!(found.ways.len(), 1);
-    assert_eq!(listener.admitted(&found.ways[0].path, &ids), Some(owner.file.id));
-    assert_eq!(asked.load(Ordering::Relaxed), 0, "the server asks for nothing");
-
-    let unreachable = format!("?direct={}", listener.fingerprint);
-    let is_sent = |from: &str, query: &str| frames(&request(from, query).body) == [Some(owner.body.clone())];
-    assert!(is_sent("192.168.1.9", ""), "the reader knows only the server");
-    assert!(is_sent("192.168.1.9", &unreachable), "the reader cannot reach the device");
-    assert!(is_sent("198.51.100.7", "?direct="), "the reader is in another network");
-    assert!(set_paused(true));
-    assert!(is_sent("192.168.1.9", "?direct="), "the device is paused");
 }
 
 #[test]

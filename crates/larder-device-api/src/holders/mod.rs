@@ -6,12 +6,10 @@ mod socket;
 pub(crate) use socket::open;
 
 use crate::Service;
-use crate::chunks::WantedChunks;
 use http::{Response, StatusCode, request};
-use larder_api::{Body, Failure, Incoming, Query, answer};
-use larder_core::Error;
-use larder_protocol::{PUSHED_MAX_BYTES, WireHeld, WireWays};
-use larder_team::{Caller, ChunksOfFile};
+use larder_api::{Body, Failure, Incoming, answer};
+use larder_protocol::{PUSHED_MAX_BYTES, WireHeld};
+use larder_team::Caller;
 use std::sync::Arc;
 
 /// Records that the caller's device has the chunks of some contents.
@@ -32,35 +30,4 @@ pub(crate) async fn hold(
         Ok::<_, Failure>(answer::empty(StatusCode::NO_CONTENT))
     };
     service.lane.change(hold).await
-}
-
-/// Answers a request for chunks with the devices from which the client can fetch them directly. Returns
-/// `None` if the server has to send them: there are no such devices, or the client does not ask for them.
-///
-/// `direct` in the query has the fingerprints of devices that the client could not reach.
-pub(crate) async fn ways(
-    service: &Arc<Service>,
-    caller: Caller,
-    wanted: &WantedChunks,
-    query: &Query<'_>,
-) -> Result<Option<Response<Body>>, Failure> {
-    let unreachable = query.text("direct")?.filter(|_| service.drive.held().any());
-    let Some(unreachable) = unreachable else { return Ok(None) };
-    let own = service.clone();
-    let node = wanted.node;
-    let ids = wanted.ids.clone();
-    let find = move || {
-        let wanted = ChunksOfFile { drive: &own.drive, file: node, ids: &ids };
-        let mut ways = own.team().holders().direct_ways(&caller, own.number, wanted)?;
-        ways.retain(|way| !unreachable.contains(&way.fingerprint));
-        if !ways.is_empty() {
-            let _hold = own.drive.commits().hold();
-            let held = own.holdings.held(&own.drive, node, &ids)?;
-            // A device sends all chunks that the server has signed, so all of them must belong to the file.
-            ways.retain(|_| ids.iter().all(|id| held.contains(id)));
-        }
-        Ok::<_, Error>(ways)
-    };
-    let ways = service.lane.call(find).await?;
-    Ok((!ways.is_empty()).then(|| answer::json(StatusCode::OK, &WireWays { ways })))
 }

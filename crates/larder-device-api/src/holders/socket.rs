@@ -1,4 +1,5 @@
-//! The WebSocket over which a device sends chunks of contents that it holds. Source: RFC 6455.
+//! The WebSocket over which a device sends chunks: of contents that it holds, or of its cache. Over the
+//! latter, it also learns who its peers are. Source: RFC 6455.
 //!
 //! The server sends requests for chunks, and the device answers them in order. Nothing that a device sends is
 //! trusted: the drive verifies each chunk against the hash that names it.
@@ -7,9 +8,11 @@ use crate::Service;
 use http::{Response, request};
 use larder_api::news::{End, Received, Socket, StreamSlot, Upgrade, needs_socket};
 use larder_api::{Body, Failure};
-use larder_core::Error;
-use larder_protocol::{ChunkCall, ChunkReply, HOLDER_MESSAGE_MAX_BYTES, WireHolderState};
-use larder_team::{Caller, HolderConnection};
+use larder_core::{Error, ErrorKind};
+use larder_protocol::{
+    ChunkCall, ChunkReply, HOLDER_MESSAGE_MAX_BYTES, WireHolderState, WirePeer, WirePeers,
+};
+use larder_team::{CacheLink, Caller, HolderConnection};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -21,10 +24,12 @@ struct Session {
     service: Arc<Service>,
     holder: HolderConnection,
     calls: UnboundedReceiver<ChunkCall>,
+    /// The list of peers that the device has; `None` if it waits for one.
+    peers: Option<Vec<WirePeer>>,
     _slot: StreamSlot,
 }
 
-/// Opens a connection over which the caller's device sends chunks.
+/// Opens a connection over which the caller's device sends chunks: those of its cache if `is_cache`.
 ///
 /// # Errors
 /// 426 for a request that is not the handshake of a WebSocket; 403 for another caller than a device; 429
@@ -33,30 +38,40 @@ pub(crate) async fn open(
     service: Arc<Service>,
     caller: Caller,
     head: &request::Parts,
+    is_cache: bool,
 ) -> Result<Response<Body>, Failure> {
     let upgrade = Upgrade::asked(head)?.ok_or_else(needs_socket)?;
-    let slot = service.api.take_slot(&caller)?;
-    let (holder, calls) = service.team().holders().connect(&caller, service.number)?;
-    let session = Session { service: service.clone(), holder, calls, _slot: slot };
+    let holders = service.team().holders();
+    let (slot, (holder, calls)) = if is_cache {
+        (service.api.take_peer_slot(&caller)?, holders.connect_cache(&caller, service.number)?)
+    } else {
+        (service.api.take_slot(&caller)?, holders.connect(&caller, service.number)?)
+    };
+    let session = Session { service: service.clone(), holder, calls, peers: None, _slot: slot };
     Ok(upgrade.open(&service.api, HOLDER_MESSAGE_MAX_BYTES, |socket| session.run(socket)))
 }
 
 impl Session {
     async fn run(mut self, mut socket: Socket) {
-        update_transfers(&self.service, self.holder.device());
+        update_transfers(&self.service, self.holder.device(), self.holder.cache().is_none());
         let Err(end) = self.serve(&mut socket).await;
         let Self { service, holder, .. } = self;
         let device = holder.device().to_owned();
+        let holds = holder.cache().is_none();
         // From now on, the device counts as gone.
         drop(holder);
-        update_transfers(&service, &device);
+        update_transfers(&service, &device, holds);
         socket.close(end).await;
     }
 
     /// Passes messages on in both directions.
     async fn serve(&mut self, socket: &mut Socket) -> Result<Infallible, End> {
+        let mut access = self.service.team().records().access_changes();
         loop {
             tokio::select! {
+                // Cannot fail: the team has the sender.
+                _ = access.changed() => self.introduce(socket).await?,
+                () = changed(self.holder.cache()) => self.introduce(socket).await?,
                 call = self.calls.recv() => {
                     let call = call.ok_or(End::Close(CloseCode::Away))?;
                     socket.send(Message::binary(call.encode())).await?;
@@ -64,6 +79,25 @@ impl Session {
                 received = socket.receive() => self.take(received?).await?,
             }
         }
+    }
+
+    /// Sends the list of peers if it has changed. Ends the session if the device has lost access.
+    async fn introduce(&mut self, socket: &mut Socket) -> Result<(), End> {
+        self.service.lane.check_account().map_err(|_| End::Close(CloseCode::Policy))?;
+        let Some(cache) = self.holder.cache().cloned() else { return Ok(()) };
+        let team = self.service.team().clone();
+        let project = self.service.number;
+        let list = move || {
+            team.holders().caches().introduce(&cache, &|id| team.access().reading_device(id, project))
+        };
+        let peers = self.service.lane.call(list).await.map_err(|error: Error| {
+            End::Close(if error.kind() == ErrorKind::Denied { CloseCode::Policy } else { CloseCode::Error })
+        })?;
+        let Some(peers) = peers.filter(|peers| self.peers.as_ref() != Some(peers)) else { return Ok(()) };
+        let list = WirePeers { peers };
+        let text = serde_json::to_string(&list).expect("plain values become JSON");
+        self.peers = Some(list.peers);
+        socket.send(Message::text(text)).await
     }
 
     /// Takes a message of the device. Ends the session if it violates the protocol.
@@ -80,11 +114,19 @@ impl Session {
                 // An unknown state is from a later version.
                 let state: WireHolderState = serde_json::from_str(&text).unwrap_or_default();
                 if self.holder.set_state(state) {
-                    update_transfers(&self.service, self.holder.device());
+                    update_transfers(&self.service, self.holder.device(), self.holder.cache().is_none());
                 }
                 Ok(())
             }
         }
+    }
+}
+
+/// Returns once the peers of a device may have changed.
+async fn changed(cache: Option<&Arc<CacheLink>>) {
+    match cache {
+        Some(cache) => cache.changed().await,
+        None => std::future::pending().await,
     }
 }
 
@@ -93,8 +135,12 @@ fn invalid_message(error: Error) -> End {
     End::Close(CloseCode::Invalid)
 }
 
-/// Updates the transfers that wait for a device: it has come or left, or was paused or resumed.
-fn update_transfers(service: &Service, device: &str) {
+/// Updates the transfers that wait for a device that `holds` contents: it has come or left, or was paused or
+/// resumed.
+fn update_transfers(service: &Service, device: &str, holds: bool) {
+    if !holds {
+        return;
+    }
     let team = service.team().clone();
     let project = service.number;
     let device = device.to_owned();

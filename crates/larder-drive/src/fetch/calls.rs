@@ -42,11 +42,9 @@ impl FetchState {
         let _span = tracing::debug_span!("fetch", node = %call.of, chunks = call.parts.len()).entered();
         let lease = self.source.is_stored(call.of).then(|| self.chunks.lease());
         let ids: Vec<ChunkId> = call.parts.iter().map(|(_, id)| *id).collect();
-        let mut next = 0;
         let mut unstored = UnstoredChunks::default();
         let mut last_arrival = None;
         let asked = self.source.chunks(call.of, &ids, &call.cancel, &mut |at, body| {
-            next = at + 1;
             let Some(body) = self.verified(call, at, body) else { return Ok(()) };
             let (request, id) = call.parts[at];
             self.prefetch_buffer.insert_unstored(id, body.clone());
@@ -61,7 +59,7 @@ impl FetchState {
         });
         self.store(call.of, lease.as_ref(), unstored);
         if let Err(error) = asked {
-            self.fail_rest(&call.parts[next..], &error);
+            self.fail_rest(&call.parts, &error);
         }
     }
 

@@ -6,6 +6,11 @@ use larder_policy::NetworkMode;
 use larder_policy::plan::PlannerEvent;
 
 impl Fetch {
+    /// Returns how the network may be used.
+    pub fn network_mode(&self) -> NetworkMode {
+        self.shared.scheduler.lock().network_mode
+    }
+
     /// Sets the network mode. Readers that wait for the server when it goes offline get an error at once.
     pub fn set_network_mode(&self, mode: NetworkMode) {
         let shared = &*self.shared;

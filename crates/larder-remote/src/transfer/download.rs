@@ -5,6 +5,7 @@
 
 use super::parts::{TransferParts, pause};
 use super::target::Target;
+use crate::peer_socket::PeerSocket;
 use crate::{ApiClient, HttpOrigin};
 use larder_core::{DrivePath, Error, ErrorKind, Node, Result};
 use larder_drive::maintenance::TaskProgress;
@@ -17,6 +18,7 @@ use larder_sync::Download;
 use parking_lot::{Condvar, Mutex};
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -31,6 +33,8 @@ const LOOKS_PER_REPORT: u32 = 4;
 const LAST_REPORTS_MAX: u32 = 5;
 /// The most letters of an error that the server gets.
 const MESSAGE_LETTERS: usize = 250;
+/// The size from which a file is worth the round trips to the server that introduce peers.
+const PEERS_MIN_BYTES: u64 = 4 << 20;
 
 /// A file at a server.
 pub struct RemoteFile<'a> {
@@ -49,6 +53,8 @@ pub struct DownloadOptions<'a> {
     pub connections: usize,
     /// Waits for the server as long as it takes.
     pub waits: bool,
+    /// Takes chunks from peers, too.
+    pub has_peers: bool,
 }
 
 /// A file that has arrived.
@@ -79,13 +85,13 @@ pub fn download(
     let name =
         path.names().last().ok_or_else(|| Error::invalid("expected the path of a file in the project"))?;
     let connection = connect()?;
-    let origin = HttpOrigin::new(connect()?, from.project);
+    let origin = Arc::new(HttpOrigin::new(connect()?, from.project));
     let mut patience = Patience::new(options.waits);
     let show = |what: String| (parts.report)(&TaskProgress { what, done: 0, total: 0, bytes: true });
     let begin = || -> Result<(Node, Download<'_>, Target, String)> {
-        let node = find(&origin, &path)?;
+        let node = find(&*origin, &path)?;
         let head = node.head().ok_or_else(|| not_a_file(&node, &path))?;
-        let download = Download::new(&origin, node.id, head)?;
+        let download = Download::new(&*origin, node.id, head)?;
         // Before the request: without a place for the file, the transfer would wait until it expires.
         let target = Target::open(options.to, name)?;
         let request_mode = Some(RequestMode::Delta);
@@ -99,6 +105,8 @@ pub fn download(
         }
     };
     patience.moved();
+    let has_peers = options.has_peers && node.size_bytes() >= PEERS_MIN_BYTES;
+    let _peers = has_peers.then(|| PeerSocket::start(&origin, None, parts.jitter)).transpose()?;
     let transfer = Transfer {
         connection: &connection,
         project: from.project,

@@ -3,10 +3,10 @@
 use crate::origin::{JSON, look, request};
 use bytes::Bytes;
 use larder_core::{ChunkId, ErrorKind, NodeId, Result};
-use larder_protocol::{CHUNK_ID_BYTES, Cancel, Origin, WireWay, WireWays};
+use larder_protocol::{CHUNK_ID_BYTES, Cancel, Origin};
 use larder_remote::{ApiClient, Credentials, HttpOrigin};
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
@@ -22,16 +22,6 @@ pub(crate) fn response(body: &[u8; 5], is_chunked: bool) -> Vec<u8> {
     let (first, rest) = frames.split_at(7);
     let chunked = b"Transfer-Encoding: chunked\r\n\r\n7\r\n";
     [&head[..], chunked, first, b"\r\n6\r\n", rest, b"\r\n0\r\n\r\n"].concat()
-}
-
-/// Returns a response that sends the client to the device at `address`, whose certificate has this hash.
-pub(crate) fn elsewhere(address: SocketAddr, fingerprint: &str) -> Vec<u8> {
-    let SocketAddr::V4(address) = address else { panic!("only IPv4 is passed on") };
-    let way = WireWay { address, fingerprint: fingerprint.to_owned(), path: "/7/00".to_owned() };
-    let body = serde_json::to_string(&WireWays { ways: vec![way] }).expect("plain values become JSON");
-    let length = body.len();
-    let head = format!("HTTP/1.1 200 OK\r\nContent-Type: {JSON}\r\nContent-Length: {length}\r\n\r\n");
-    (head + &body).into_bytes()
 }
 
 /// Reads a request for chunks, and returns its head.
@@ -122,27 +112,6 @@ fn chunks_come_over_a_prepared_a_kept_or_a_new_connection() {
         }
     };
     with_attempts(|| with_server(serving, fetch_thrice));
-}
-
-/// Fetches chunks twice from a server that first sends the client to a device, from which it gets none. The
-/// second time, the device is left out.
-pub(crate) fn fetch_past_device(address: SocketAddr, fingerprint: &str) {
-    let whole = response(b"hello", false);
-    let responses = [elsewhere(address, fingerprint), whole.clone(), whole];
-    let expected = ["?direct=".to_owned(), String::new(), format!("?direct={fingerprint}")];
-    let serving = move |listener: TcpListener| assert_eq!(answered(&listener, &responses), expected);
-    with_server(serving, |origin| {
-        for _ in 0..2 {
-            assert_eq!(fetch(origin).expect("the server answers"), [Some(Bytes::from("hello")), None]);
-        }
-    });
-}
-
-#[test]
-fn chunks_come_from_the_server_if_no_device_can_be_reached() {
-    // Nothing listens at this port.
-    let address = SocketAddr::from(([127, 0, 0, 1], 1));
-    with_attempts(|| fetch_past_device(address, &"ab".repeat(32)));
 }
 
 #[test]

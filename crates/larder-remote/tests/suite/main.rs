@@ -6,4 +6,5 @@ mod file_chunks;
 mod held;
 mod news;
 mod origin;
+mod peers;
 mod projects;

@@ -75,13 +75,12 @@ impl FileRequest<'_> {
         let is_receiver = by.token().is_some_and(|own| transfer.device.as_ref() == Some(&own.id));
         let is_direct = match source {
             Some(TransferSource::Device(sender)) if is_receiver && *is_delta => {
-                team.holders().is_reachable(by, entered.number, sender)
+                team.holders().caches().is_reachable(entered.number, sender, by.address())
             }
             _ => false,
         };
         let url = if *is_delta {
-            let query = if is_direct { "?direct=" } else { "" };
-            format!("/api/v1/projects/{}/nodes/{}/chunks{query}", entered.id, transfer.node)
+            format!("/api/v1/projects/{}/nodes/{}/chunks", entered.id, transfer.node)
         } else {
             let names: Vec<String> = path.split('/').map(percent::encoded).collect();
             format!("/api/projects/{}/files/{}", entered.id, names.join("/"))

@@ -118,8 +118,41 @@ impl KvCatalog {
         in_use: &HashSet<NodeId>,
         mut live: impl FnMut(&ChunkId),
     ) -> Result<u64> {
+        self.mark_local(chunks, in_use, Some(Pages::new(chunks, true)), &mut live)
+    }
+
+    /// Returns the first eight bytes of the ids of all chunks of a mirror that its server may never have had:
+    /// those of unsent contents, of drafts, of the local history, and of the `changed` nodes, which must
+    /// include all with unsent changes.
+    pub fn unsent_chunks(&self, chunks: &dyn ChunkStore, changed: &HashSet<NodeId>) -> Result<HashSet<u64>> {
+        let mut unsent = HashSet::new();
+        self.mark_local(chunks, changed, None, &mut |id| _ = unsent.insert(id.prefix()))?;
+        // An earlier version shares most of its chunks with the one that was sent.
+        let mut edited = HashSet::new();
+        for prefix in [keys::VERSIONS, keys::INTERIMS] {
+            self.each(prefix, |_, value| {
+                edited.insert(keys::decode::<OldVersion>(value)?.node.id);
+                Ok(true)
+            })?;
+        }
+        let mut sent = Pages::new(chunks, true);
+        for node in edited.difference(changed).filter_map(|id| crate::Catalog::node(self, *id).ok()) {
+            if let Some(head) = node.head().filter(|_| !node.draft && node.nlink > 0) {
+                sent.mark(head, &mut |id: &ChunkId| _ = unsent.remove(&id.prefix()))?;
+            }
+        }
+        Ok(unsent)
+    }
+
+    /// Does what [`KvCatalog::mark_own`] does. Without `servers`, it leaves out the pages of other contents.
+    fn mark_local(
+        &self,
+        chunks: &dyn ChunkStore,
+        in_use: &HashSet<NodeId>,
+        mut servers: Option<Pages<'_>>,
+        mut live: &mut dyn FnMut(&ChunkId),
+    ) -> Result<u64> {
         let mut own = Pages::new(chunks, true);
-        let mut servers = Pages::new(chunks, true);
         self.each(keys::HEADS, |_, value| {
             own.mark(&versioned_records::decode_head(value)?, &mut live)?;
             Ok(true)
@@ -130,7 +163,7 @@ impl KvCatalog {
             // The server may never have had a deleted node.
             if node.draft || node.nlink == 0 || in_use.contains(&node.id) {
                 own.mark(head, &mut live)?;
-            } else {
+            } else if let Some(servers) = &mut servers {
                 servers.mark_useful(head, &mut live)?;
             }
             Ok(true)

@@ -165,6 +165,26 @@ impl LogStore {
         self.engine.log_bytes()
     }
 
+    /// Returns the chunks that no lease protects; if there are more than `count_max`, those that were written
+    /// last. Reads the whole index of chunks.
+    pub fn newest_chunks(&self, count_max: usize) -> Result<Vec<ChunkId>> {
+        let mut found = Vec::new();
+        self.engine.each_slot(&[slot::CHUNK], |key, value| {
+            let id = slot::chunk_of(&key)?;
+            if let slot::Slot::Chunk(location) = slot::Slot::decode(&value)?
+                && !self.leases().holds(&id)
+            {
+                found.push((std::cmp::Reverse(location.position), id));
+            }
+            if found.len() > 2 * count_max {
+                keep_first(&mut found, count_max);
+            }
+            Ok(())
+        })?;
+        keep_first(&mut found, count_max);
+        Ok(found.into_iter().map(|(_, id)| id).collect())
+    }
+
     /// Evicts chunks that a server has too: deletes the least recently used chunks that `mark` does not
     /// report and no lease protects, and compacts, until `target` is reached or nothing more can be deleted.
     /// Stops between two segments if `go_on` returns false. Reads and writes continue meanwhile.
@@ -371,5 +391,13 @@ impl ChunkStore for LogStore {
 
     fn check_space(&self, len: u64) -> Result<()> {
         self.with_collections(len, || must_fit(len, self.engine.reserve.available_bytes()?))
+    }
+}
+
+/// Keeps the `count` least items, in any order.
+fn keep_first<T: Ord>(items: &mut Vec<T>, count: usize) {
+    if items.len() > count {
+        items.select_nth_unstable(count);
+        items.truncate(count);
     }
 }

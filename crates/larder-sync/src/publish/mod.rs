@@ -27,7 +27,7 @@ use larder_policy::folder_sync::{MaxDelete, Stamp, TreePath};
 use larder_policy::retry::SYNC_CEILING;
 use larder_protocol::{HELD_MAX, HeldFile, SendingPause};
 use larder_store::catalog::NewNode;
-use larder_store::{Durability, Op};
+use larder_store::{Catalog, Durability, Op};
 use parking_lot::Mutex;
 use records::PublishedItem;
 use scan::Scan;
@@ -83,7 +83,7 @@ pub struct PublishStatus {
 }
 
 /// Appends a chunk of a published file, or nothing if this device does not send it. May wait for the disk.
-pub type FindChunk = Box<dyn Fn(NodeId, &ChunkId, &mut Vec<u8>) + Send + Sync>;
+pub(crate) type FindChunk = Box<dyn Fn(NodeId, &ChunkId, &mut Vec<u8>) + Send + Sync>;
 
 /// Publishes a folder until it is dropped.
 pub struct Publication {
@@ -149,12 +149,11 @@ impl Publication {
         }
     }
 
-    /// Returns a function that finds chunks for readers who request them without the server. It finds none
-    /// during a pause of sending.
-    pub fn finder(&self) -> FindChunk {
+    /// Returns a function that finds chunks for peers.
+    pub(crate) fn finder(&self) -> FindChunk {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move |node, id, into| {
-            if let Some(shared) = shared.upgrade().filter(|shared| shared.pause().is_none()) {
+            if let Some(shared) = shared.upgrade() {
                 shared.direct.lock().find(&shared, node, id, into);
             }
         })
@@ -165,6 +164,11 @@ impl Publication {
     pub fn end(&self) {
         self.shared.changes.end();
     }
+}
+
+/// Returns the files that a mirror has published.
+pub(crate) fn published_files(catalog: &dyn Catalog) -> impl Iterator<Item = Result<NodeId>> {
+    records::files(catalog).map(|item| Ok(item?.node))
 }
 
 impl Stoppable for PublishState {

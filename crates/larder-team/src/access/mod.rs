@@ -197,6 +197,15 @@ impl Access {
         self.callers.is_current(caller) && self.permits(caller, project, action).unwrap_or(true)
     }
 
+    /// Returns the token of the device with this id, if that may read a project.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; errors of the catalog.
+    pub fn reading_device(&self, id: &str, project: ProjectNumber) -> Result<Option<crate::records::Token>> {
+        let Some(caller) = self.callers.device_caller(id)? else { return Ok(None) };
+        Ok(self.permits(&caller, project, ProjectAction::Read)?.then(|| caller.token().cloned()).flatten())
+    }
+
     /// Returns true if the caller may do `action` in a project that is in use.
     ///
     /// # Errors

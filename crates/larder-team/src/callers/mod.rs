@@ -292,7 +292,18 @@ impl Callers {
     /// `Corrupt` for a damaged record; errors of the catalog.
     pub fn token_caller(&self, secret: &str) -> Result<Option<Caller>> {
         let Some(key) = Token::key_of(secret) else { return Ok(None) };
-        let Some(token) = self.token_with(&key)? else { return Ok(None) };
+        self.caller_with(&key)
+    }
+
+    /// Does the same for the device with this id.
+    pub(crate) fn device_caller(&self, id: &str) -> Result<Option<Caller>> {
+        let found: Option<Versioned<Token>> = self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
+        let device = found.filter(|kept| kept.record.kind == crate::TokenKind::Device);
+        device.map_or(Ok(None), |kept| self.caller_with(&kept.record.key))
+    }
+
+    fn caller_with(&self, key: &[u8]) -> Result<Option<Caller>> {
+        let Some(token) = self.token_with(key)? else { return Ok(None) };
         let Some(identity) = self.identity(&token.user)? else { return Ok(None) };
         Ok(Some(Caller {
             user: token.user.clone(),

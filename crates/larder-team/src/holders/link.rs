@@ -6,7 +6,7 @@
 use super::patience::{LOOK, Patience};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result};
-use larder_protocol::{ChunkCall, ChunkReply, SendingPause, WireListener, is_local};
+use larder_protocol::{ChunkCall, ChunkReply, SendingPause};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -36,8 +36,6 @@ pub(super) struct Link {
 struct LinkState {
     is_over: bool,
     pause: Option<SendingPause>,
-    /// The endpoint of the device for readers in its network.
-    listener: Option<WireListener>,
     last_call: u32,
     /// The calls that are not answered completely.
     waiting: HashMap<u32, WaitingCall>,
@@ -94,17 +92,9 @@ impl Link {
         std::mem::replace(&mut state.pause, pause).is_some() != pause.is_some()
     }
 
-    /// Returns the endpoint of the device for a client at `address`, if both are in one network and the
-    /// device is not paused.
-    pub(super) fn listener(&self, address: Option<IpAddr>) -> Option<WireListener> {
-        let is_near = self.address.zip(address).is_some_and(|(own, other)| is_one_network(own, other));
-        let state = self.state.lock();
-        state.listener.clone().filter(|_| is_near && state.pause.is_none())
-    }
-
-    /// Sets the endpoint at which the device listens.
-    pub(super) fn set_listener(&self, listener: Option<WireListener>) {
-        self.state.lock().listener = listener.filter(WireListener::is_valid);
+    /// Returns the address of the device, as the server sees it.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        self.address
     }
 
     /// Ends all calls, because the connection has ended.
@@ -221,16 +211,6 @@ impl Link {
             }
         }
         Ok(())
-    }
-}
-
-/// Returns true if two clients seem to be in one network: both are in that of the server, or they share a
-/// public address. In IPv6, the first half of an address names the network. Source: RFC 4291 § 2.5.4.
-fn is_one_network(one: IpAddr, other: IpAddr) -> bool {
-    match (one.to_canonical(), other.to_canonical()) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => one == other || (is_local(one) && is_local(other)),
-        (IpAddr::V6(one), IpAddr::V6(other)) => one.segments()[..4] == other.segments()[..4],
-        _ => false,
     }
 }
 
@@ -359,24 +339,6 @@ mod tests {
             let waited = link.wait_for_all(&call, 1, &|| false, &mut |_, _| Ok(()));
             assert_eq!(waited.expect_err("nothing will come").kind(), ErrorKind::Unavailable);
             assert!(link.begin(NODE, &[]).is_err(), "nor for later calls");
-        }
-    }
-
-    #[test]
-    fn clients_in_one_network_are_known_by_their_addresses() {
-        for (one, other, expected) in [
-            ("192.168.1.5", "127.0.0.1", true),
-            ("100.64.0.1", "100.64.9.9", true),
-            ("198.51.100.7", "198.51.100.7", true),
-            ("198.51.100.7", "198.51.100.8", false),
-            ("198.51.100.7", "192.168.1.5", false),
-            ("2001:db8:1:2::3", "2001:db8:1:2:4::5", true),
-            ("2001:db8:1:2::3", "2001:db8:1:3::3", false),
-            ("2001:db8::1", "10.0.0.1", false),
-        ] {
-            let [one, other]: [IpAddr; 2] =
-                [one, other].map(|address| address.parse().expect("the address is valid"));
-            assert_eq!(is_one_network(one, other), expected, "{one} and {other}");
         }
     }
 }

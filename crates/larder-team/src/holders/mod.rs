@@ -2,16 +2,16 @@
 //!
 //! A server takes a manifest from a device without its chunks, and fetches these when a user reads the
 //! file. `link` is the connection to a device, `patience` limits how long a call waits for it, and `source`
-//! finds the right one for a chunk. `direct` finds those from which a reader can fetch chunks itself.
-//! `known_sources` has those that open transfers use.
+//! finds the right one for a chunk. `known_sources` has those that open transfers use. `peers` has the
+//! devices that share their caches, and introduces them to one another.
 
-mod direct;
 mod known_sources;
 mod link;
 mod patience;
+mod peers;
 mod source;
 
-pub use direct::ChunksOfFile;
+pub use peers::{CacheLink, Caches};
 
 use crate::records::{Records, Token, Versioned};
 use crate::{Caller, TeamParts, TokenKind};
@@ -60,12 +60,19 @@ pub struct HolderConnection {
     project: ProjectNumber,
     device: String,
     link: Arc<Link>,
+    /// `None` if the device sends the contents that it holds.
+    cache: Option<Arc<CacheLink>>,
 }
 
 impl HolderConnection {
     /// Returns the id of the device.
     pub fn device(&self) -> &str {
         &self.device
+    }
+
+    /// Returns the connection as one that shares a cache, if it is one.
+    pub fn cache(&self) -> Option<&Arc<CacheLink>> {
+        self.cache.as_ref()
     }
 
     /// Waits until there is memory for the next chunk.
@@ -87,7 +94,9 @@ impl HolderConnection {
     /// Sets the state of the device. Returns true if a pause has begun or ended.
     pub fn set_state(&self, state: WireHolderState) -> bool {
         let pause = state.pause();
-        self.link.set_listener(state.listener);
+        if let Some(cache) = &self.cache {
+            self.holders.caches.set_state(cache, state);
+        }
         self.link.set_pause(pause)
     }
 }
@@ -96,6 +105,9 @@ impl Drop for HolderConnection {
     fn drop(&mut self) {
         self.link.end();
         let holders = &self.holders;
+        if let Some(cache) = &self.cache {
+            return holders.caches.remove(cache);
+        }
         let key = (self.project, self.device.clone());
         let mut links = holders.links.lock();
         if let Some(own) = links.get_mut(&key) {
@@ -124,6 +136,7 @@ pub struct Holders {
     seen: Mutex<HashMap<String, Timestamp>>,
     /// The devices from which open transfers get their files.
     sources: KnownSources,
+    caches: Caches,
 }
 
 impl Holders {
@@ -135,6 +148,7 @@ impl Holders {
             links: Mutex::default(),
             seen: Mutex::default(),
             sources: KnownSources::default(),
+            caches: Caches::default(),
         })
     }
 
@@ -155,11 +169,35 @@ impl Holders {
         let mut links = self.links.lock();
         let own = links.entry((project, device.clone())).or_default();
         if own.len() >= LINKS_MAX {
-            return Err(Error::denied(format!("this device already has {LINKS_MAX} such connections")));
+            return Err(too_many());
         }
         own.push(link.clone());
         drop(links);
-        Ok((HolderConnection { holders: self.clone(), project, device, link }, calls))
+        Ok((HolderConnection { holders: self.clone(), project, device, link, cache: None }, calls))
+    }
+
+    /// Does the same for a device that shares its cache, or wants to know its peers.
+    ///
+    /// # Errors
+    /// Same as [`Holders::connect`].
+    pub fn connect_cache(
+        self: &Arc<Self>,
+        by: &Caller,
+        project: ProjectNumber,
+    ) -> Result<(HolderConnection, UnboundedReceiver<ChunkCall>)> {
+        let device = device_of(by)?.to_owned();
+        let (sender, calls) = unbounded_channel();
+        let link = Arc::new(Link::new(sender, by.address()));
+        let cache = Arc::new(CacheLink::new(project, &device, link.clone()));
+        if !self.caches.add(&cache, LINKS_MAX) {
+            return Err(too_many());
+        }
+        Ok((HolderConnection { holders: self.clone(), project, device, link, cache: Some(cache) }, calls))
+    }
+
+    /// Returns the connected devices that share their caches.
+    pub fn caches(&self) -> &Caches {
+        &self.caches
     }
 
     fn links(&self, project: ProjectNumber, device: &str) -> Vec<Arc<Link>> {
@@ -224,6 +262,10 @@ impl Holders {
         let pause = pause.filter(|_| !is_online);
         Ok(ListedHolder { id: device.to_owned(), name, user, is_online, pause, last_seen })
     }
+}
+
+fn too_many() -> Error {
+    Error::denied(format!("this device already has {LINKS_MAX} such connections"))
 }
 
 /// Returns the id of the device of a caller.

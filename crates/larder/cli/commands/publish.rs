@@ -35,9 +35,6 @@ pub struct PublishArgs {
     /// What the server keeps of the content that others have read
     #[arg(long, value_name = "WHAT", value_enum, default_value = "cache")]
     keep_at_server: KeepAtServer,
-    /// Let members in the same network read directly from this machine, at this port; 0 chooses one
-    #[arg(long, value_name = "PORT")]
-    direct_port: Option<u16>,
     /// Change nothing if the folder is empty or another one than before, and lacks more than this percentage
     /// of the published files: its disk may not be mounted [default: 50, and at most 1000 files]
     #[arg(long, value_name = "PCT", value_parser = clap::value_parser!(u8).range(0..=100))]
@@ -98,8 +95,7 @@ impl PublishArgs {
         let settings = PublishSettings { dir, left_out, folder, keep, login, max_delete };
         // Otherwise it would fetch its own files through the server, if a rule of this device pins them.
         let store = StoreSettings { keeps_pinned: false, ..context.store_in(Some(data))? };
-        let direct_port = self.direct_port;
-        let plan = DaemonPlan { publish: Some(settings), direct_port, ..plan(context, store, None, None) };
+        let plan = DaemonPlan { publish: Some(settings), ..plan(context, store, None, None) };
         daemon::start(plan, self.daemon)
     }
 }

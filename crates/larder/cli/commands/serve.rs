@@ -80,16 +80,7 @@ pub fn plan(
         _ if is_usual => "larder".into(),
         data => format!("larder --data {data}"),
     };
-    DaemonPlan {
-        store,
-        http,
-        mount,
-        publish: None,
-        direct_port: None,
-        admin_password: None,
-        command,
-        json: context.common.json,
-    }
+    DaemonPlan { store, http, mount, publish: None, admin_password: None, command, json: context.common.json }
 }
 
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]

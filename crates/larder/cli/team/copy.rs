@@ -163,7 +163,12 @@ impl Download<'_> {
         let entries: Vec<Described<FileEntry>> = match self.server.list(&list) {
             Err(error) if error.kind() == ErrorKind::NotADirectory => {
                 let connections = connections(self.args.priority);
-                let options = DownloadOptions { to, connections, waits: self.args.wait };
+                let options = DownloadOptions {
+                    to,
+                    connections,
+                    waits: self.args.wait,
+                    has_peers: self.context.has_peers(),
+                };
                 let from = RemoteFile { project: self.project, path };
                 return receive(self.context, &self.access, &from, options).map(|()| 0);
             }

@@ -45,7 +45,12 @@ impl DownloadArgs {
         let server = self.server.find_for(context, &from)?;
         let access = ProjectAccess::find(&server, &from.project, Scopes::Read)?;
         let to = self.to.as_deref().unwrap_or(Path::new("."));
-        let options = DownloadOptions { to, connections: connections(self.priority), waits: self.wait };
+        let options = DownloadOptions {
+            to,
+            connections: connections(self.priority),
+            waits: self.wait,
+            has_peers: context.has_peers(),
+        };
         let from = RemoteFile { project: &from.project, path: &from.path };
         receive(context, &access, &from, options)?;
         Ok(ExitCode::SUCCESS)

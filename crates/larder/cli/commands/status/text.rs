@@ -10,6 +10,7 @@ use crate::control::status::{LockAnswer, PathStatus, ServerAnswer, StatusAnswer,
 use crate::time::local;
 use larder_drive::fetch::Switches;
 use larder_policy::{NetworkMode, TransferState};
+use larder_remote::PeersStatus;
 use larder_sync::PublishStatus;
 
 /// The amount of detail that is shown.
@@ -51,6 +52,9 @@ pub fn drive(status: &StatusAnswer, detail: Detail) -> String {
         Some(server) => fields.add("Server", connection(server, &status.limits)),
         None => fields.add_each("Server", &status.limits.server_trouble),
     }
+    if let Some(peers) = &status.peers {
+        add_peers(&mut fields, peers, detail.verbose);
+    }
     let refused = status.refuses_changes.iter();
     fields.add_each("Changes", refused.map(|why| format!("refused until the server grants ids: {why}")));
     fields.add_each("Not stored", status.not_stored.iter().flatten());
@@ -76,6 +80,21 @@ fn connection(server: &ServerAnswer, limits: &LimitsAnswer) -> String {
         (None, None) => format!("{url}, connecting"),
         (Some(trouble), Some(synced)) => format!("{trouble}; last in agreement {}", local(synced)),
         (Some(trouble), None) => format!("{trouble}; not reached since the start"),
+    }
+}
+
+/// Adds from where bytes have come, and the peers with which some have moved.
+fn add_peers(fields: &mut Fields, peers: &PeersStatus, verbose: bool) {
+    fields.add_each("Listening", peers.listens.iter().filter(|_| verbose));
+    if !peers.devices.is_empty() {
+        let near = size(peers.devices.iter().map(|peer| peer.received_bytes).sum());
+        fields.add("Received", format!("{} from the server, {near} from peers", size(peers.server_bytes)));
+    }
+    for peer in peers.devices.iter().filter(|peer| verbose || peer.received_bytes + peer.sent_bytes > 0) {
+        let at = peer.address.map_or_else(String::new, |address| format!(" at {address}"));
+        let trouble = peer.trouble.as_ref().map_or_else(String::new, |trouble| format!("; {trouble}"));
+        let [received, sent] = [peer.received_bytes, peer.sent_bytes].map(size);
+        fields.add("Peer", format!("{}{at}: {received} received, {sent} sent{trouble}", peer.name));
     }
 }
 

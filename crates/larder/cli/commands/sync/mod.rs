@@ -26,6 +26,7 @@ use larder_http::bandwidth::limiter::{Limiter, LimiterStop};
 use larder_http::bandwidth::meter::BandwidthMeter;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::{MaxDelete, Options, SyncAction, SyncPlan};
+use larder_remote::PeerSocket;
 use larder_remote::{RateLimiter, Unlimited};
 use larder_sync::ChangedFolders;
 use larder_sync::folder::{FolderParts, FolderSettings, FolderSync, Summary};
@@ -119,6 +120,9 @@ impl SyncArgs {
         // Has to last until the end.
         let (pace, _running) = self.pace()?;
         let origin = Arc::new(server.origin(project, pace)?);
+        // Has to last until the end, too.
+        let _peers =
+            context.has_peers().then(|| PeerSocket::start(&origin, None, random::jitter)).transpose()?;
         let id = if project == HOME { HOME.to_owned() } else { origin.project_id()? };
         let pair = SyncPair::new(context, &server.url, &format!("{id}{folder}"), &local)?;
         let parts = FolderParts {
