@@ -61,7 +61,7 @@ impl ServedRooms {
 
 /// Returns true if two clients are in one network, and the server is in another.
 fn are_near(one: IpAddr, other: IpAddr) -> bool {
-    one == other && matches!(one.to_canonical(), IpAddr::V4(own) if !larder_protocol::is_local(own))
+    one == other && one.to_canonical().is_ipv4() && !larder_protocol::is_local(one)
 }
 
 fn served(call: &ApiCall) -> Result<&ServedRooms> {
