@@ -123,6 +123,11 @@ fn people_share_files_in_a_browser() {
 }
 
 #[test]
+fn people_meet_in_rooms_in_a_browser() {
+    check("rooms");
+}
+
+#[test]
 fn files_are_found_in_a_browser() {
     check("search");
 }

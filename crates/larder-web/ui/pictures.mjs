@@ -12,7 +12,7 @@ const all = fileURLToPath(new URL("pictures/", import.meta.url));
 const guide = fileURLToPath(new URL("../../../docs/guide/pictures/", import.meta.url));
 /** The pages that the guide shows: in light on a desktop, and in dark on a phone. */
 const ofGuide = {
-  "desktop-light": ["files", "photos", "look-back", "share", "health"],
+  "desktop-light": ["files", "photos", "look-back", "share", "health", "room"],
   "phone-dark": ["photos"],
 };
 const chosen = process.argv.slice(2);

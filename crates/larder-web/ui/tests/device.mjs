@@ -27,6 +27,7 @@ export async function startDevice(server, { user, password }, name) {
   const device = {
     /** The folder that it mounts or publishes. */
     folder,
+    env,
     path: (...names) => join(folder, ...names),
     /** Runs a command, and returns its answer. */
     ask: async (...words) => JSON.parse((await start("--json", ...words)).stdout),

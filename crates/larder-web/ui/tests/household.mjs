@@ -2,6 +2,7 @@
 // `pictures.mjs` takes pictures of them.
 
 import { addByKey } from "./browser.mjs";
+import { offer } from "./rooms.mjs";
 
 const day = 86_400;
 
@@ -124,6 +125,12 @@ async function addAgain(page) {
   await addByKey(page, ["Budget.xlsx", "Measurements.csv"].map(file));
 }
 
+async function endRoom(page) {
+  await button(page, "End the room").click();
+  await button(page.getByRole("dialog"), "End the room").click();
+  await button(page, "Enter the room").waitFor();
+}
+
 /** The pages: where each begins, what leads on from there, what it shows in the end, and what ends it. */
 export const pages = {
   files: { at: folder, shows: (page) => link(page, "Notes.md") },
@@ -168,6 +175,14 @@ export const pages = {
     at: "/devices",
     act: (page) => page.getByRole("link", { name: "Anna's laptop" }).click(),
     shows: (page) => page.getByRole("heading", { level: 1, name: "Anna's laptop" }),
+  },
+  rooms: { at: "/rooms", shows: (page) => button(page, "Enter the room") },
+  room: {
+    at: "/rooms",
+    act: (page) =>
+      offer(page, { name: "Rowing final.mp4", mimeType: "video/mp4", buffer: Buffer.alloc(2e6) }),
+    shows: (page) => button(page, "Leave it as a link"),
+    end: endRoom,
   },
   settings: { at: "/settings", shows: (page) => text(page, "Language") },
   server: { at: "/server", shows: (page) => button(page, "Commands for ben") },

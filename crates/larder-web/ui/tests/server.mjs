@@ -22,9 +22,13 @@ export async function startServer(...options) {
   for (const name of ["XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_CACHE_HOME", "XDG_STATE_HOME"])
     delete env[name];
   const own = ["--data", join(folder, "data")];
-  const child = spawn(program, [...own, "up", "--no-mount", "--listen", "127.0.0.1:0", ...options], { env });
-  const ended = new Promise((resolve) => child.once("exit", resolve));
-  const said = await firstLines(child);
+  let child, ended;
+  function start(address) {
+    child = spawn(program, [...own, "up", "--no-mount", "--listen", address, ...options], { env });
+    ended = new Promise((resolve) => child.once("exit", resolve));
+    return firstLines(child);
+  }
+  const said = await start("127.0.0.1:0");
   const url = said.match(/http:\/\/127\.0\.0\.1:\d+/)[0];
   const password = said.match(/password (\S+)/)[1];
   const server = {
@@ -71,6 +75,13 @@ export async function startServer(...options) {
       logIn.child.stdin.end(server.admin.password);
       await logIn;
       await run(program, ["sync", local, `home/${name}`], { env, maxBuffer: Infinity });
+    },
+    /** Ends the server, waits for `meanwhile`, and starts it at the same address. */
+    async restart(meanwhile) {
+      child.kill();
+      await ended;
+      await meanwhile();
+      await start(new URL(url).host);
     },
     async stop() {
       child.kill();

@@ -1615,6 +1615,314 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/rooms": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Opens a room, in which people send files to one another. Its creator joins it like others.
+         * @description Every user.
+         */
+        post: operations["post_api_rooms"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns who is in a room, and the transfers that concern the caller.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        get: operations["get_api_rooms_room_id"];
+        put?: never;
+        post?: never;
+        /**
+         * Ends a room with all its transfers.
+         * @description The user who has opened the room.
+         */
+        delete: operations["delete_api_rooms_room_id"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/offer": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Offers a file or a folder to one participant, or to all.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        post: operations["post_api_rooms_room_id_file_transfer_offer"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Cancels a transfer, or an offer with all its transfers.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        delete: operations["delete_api_rooms_room_id_file_transfer_transfer_id"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/accept": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Accepts an offer. For an offer for all, the answer is a transfer with another id.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        post: operations["post_api_rooms_room_id_file_transfer_transfer_id_accept"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/chunks/{first}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Sends the chunks of a FILE_SHARE_REQUEST, optionally with their SHA-256 in Content-Digest.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        put: operations["put_api_rooms_room_id_file_transfer_transfer_id_chunks_first"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/content": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns the content to the receiver while the sender sends it. It takes Range and If-Range.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        get: operations["get_api_rooms_room_id_file_transfer_transfer_id_content"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/files": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists the files of an offer.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        get: operations["get_api_rooms_room_id_file_transfer_transfer_id_files"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/pause": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Pauses a transfer, for its sender or its receiver.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        post: operations["post_api_rooms_room_id_file_transfer_transfer_id_pause"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/progress": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns a transfer, with its progress and speed.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        get: operations["get_api_rooms_room_id_file_transfer_transfer_id_progress"];
+        put?: never;
+        /**
+         * Reports what the receiver has, that it has verified everything, or why one end gives up.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        post: operations["post_api_rooms_room_id_file_transfer_transfer_id_progress"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/reject": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Rejects an offer.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        post: operations["post_api_rooms_room_id_file_transfer_transfer_id_reject"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/resume": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Lets a paused transfer go on.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        post: operations["post_api_rooms_room_id_file_transfer_transfer_id_resume"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/file-transfers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists the offers for all, and what the caller sends or receives.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        get: operations["get_api_rooms_room_id_file_transfers"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/join": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Joins a room, as the user who is logged in, or as a guest.
+         * @description Anyone, also without logging in.
+         */
+        post: operations["post_api_rooms_room_id_join"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/rooms/{room_id}/ws": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Opens the WebSocket of a participant, over which a sender is asked for chunks.
+         * @description Participants of the room. A user who has joined needs no token.
+         */
+        get: operations["get_api_rooms_room_id_ws"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/schedules": {
         parameters: {
             query?: never;
@@ -3306,6 +3614,12 @@ export interface components {
              */
             status?: number | null;
         };
+        /** @description The place of a participant in a room. */
+        JoinedRoom: {
+            participant_id: string;
+            /** @description The value of the header `Larder-Room`: 64 hexadecimal digits. */
+            token: string;
+        };
         /** @description What a scrub has found. */
         LastScrub: {
             /**
@@ -3594,6 +3908,16 @@ export interface components {
              */
             quota?: number | null;
         };
+        /** @description A room to open. */
+        NewRoom: {
+            /**
+             * @description What participants show to join: 16 to 128 letters. Larder's clients derive 64 hexadecimal digits from
+             *     the code.
+             */
+            proof: string;
+            /** @description 1 to 64 letters, digits, `-` and `_`, which the client chooses, such as `4827`. */
+            room_id: string;
+        };
         /** @description A report about a run. */
         NewRunReport: {
             /** @description The progress since the last report: numbers by name. */
@@ -3669,6 +3993,11 @@ export interface components {
             files?: number | null;
             /** @enum {string|null} */
             kind?: "read" | "upload" | "both" | null;
+            /**
+             * @description True for a link to a file that is deleted when the link ends: after one download, or at `expires`,
+             *     which is in an hour without it.
+             */
+            parcel?: boolean | null;
             /** @description The password that it asks for: 8 to 1,024 bytes. */
             password?: string | null;
             /** @description The file or folder in the project; an empty text for the whole project. */
@@ -3784,6 +4113,12 @@ export interface components {
             total_size: number;
             /** @description The same, for earlier clients. */
             upload_id: string;
+        };
+        /** @description A room that is open. */
+        OpenedRoom: {
+            /** Format: date-time */
+            expires_at: string;
+            room_id: string;
         };
         /** @description A new password of the caller. */
         OwnPassword: {
@@ -4182,6 +4517,342 @@ export interface components {
              * @description The first chunk that is missing; `total_chunks` if none is.
              */
             resume_from_chunk: number;
+        };
+        /** @description How a receiver accepts an offer. A repetition returns the same transfer. */
+        RoomAccept: {
+            /**
+             * @description The folder in that project.
+             * @default null
+             */
+            path: string | null;
+            /**
+             * @description The project into which the server writes it.
+             * @default null
+             */
+            project: string | null;
+            /**
+             * @description True if the receiver can open sealed pieces.
+             * @default false
+             */
+            sealed: boolean;
+            /**
+             * @description The signature of this answer.
+             * @default null
+             */
+            signature: string | null;
+            /**
+             * @description True if the receiver will report `verified`, so that the sender can wait for that.
+             * @default false
+             */
+            verifies: boolean;
+        };
+        /** @description A room, as one participant sees it. */
+        RoomEntry: {
+            /** Format: date-time */
+            expires_at: string;
+            /** @description The participant who asks. */
+            participant_id: string;
+            participants: components["schemas"]["RoomParticipant"][];
+            room_id: string;
+            /** @description The offers for all, and what this participant sends or receives, oldest first. */
+            transfers: components["schemas"]["RoomTransfer"][];
+        };
+        /** @description A file in an offer of several. */
+        RoomFile: {
+            executable?: boolean;
+            /**
+             * Format: int64
+             * @description Milliseconds since 1970.
+             */
+            modified_ms?: number | null;
+            /** @description Names with `/` between them. It ends with `/` for an empty folder. */
+            path: string;
+            /** Format: u-int64 */
+            size: number;
+        };
+        /** @description The files of a transfer, in the order of their content. The list is empty for a single file. */
+        RoomFiles: {
+            files: components["schemas"]["RoomFile"][];
+        };
+        /**
+         * @description A request to join a room. With an earlier token in the header or the cookie, the client is the same
+         *     participant again, also after a restart of the server.
+         */
+        RoomJoin: {
+            /** @description The name that the others see. The default is that of the user, or `Guest`. */
+            name?: string;
+            proof: string;
+        };
+        /** @description An offer. A repetition with the same `transfer_id` only adds the hash, and then needs no other fields. */
+        RoomOffer: {
+            /**
+             * Format: u-int32
+             * @description The unit of progress: 16 to 512 KiB, in bytes. The default is 64 KiB.
+             * @default null
+             */
+            chunk_size: number | null;
+            /**
+             * @description The hash of the content.
+             * @default null
+             */
+            file_hash: string | null;
+            /**
+             * Format: u-int64
+             * @description In bytes. With `files`, it is the sum of their sizes.
+             * @default 0
+             */
+            file_size: number;
+            /**
+             * @description The name of the file, or of the whole. It has no `/`.
+             * @default
+             */
+            filename: string;
+            /**
+             * @description Up to 100,000 files. The content of the transfer is theirs, one after the other.
+             * @default []
+             */
+            files: components["schemas"]["RoomFile"][];
+            /** @default null */
+            hash_signature: string | null;
+            /** @default null */
+            mime_type: string | null;
+            /**
+             * @description The path in that project.
+             * @default null
+             */
+            path: string | null;
+            /**
+             * @description The project that has the file or folder, in place of name and size. The server is then the source.
+             * @default null
+             */
+            project: string | null;
+            /**
+             * @description The participant who may accept it; null for all.
+             * @default null
+             */
+            receiver_id: string | null;
+            /**
+             * @description True if the sender can seal pieces.
+             * @default false
+             */
+            sealed: boolean;
+            /**
+             * @description The signature of this description.
+             * @default null
+             */
+            signature: string | null;
+            /**
+             * @description True if such an offer stays when its sender leaves.
+             * @default false
+             */
+            stays: boolean;
+            /**
+             * @description 32 hexadecimal digits in lower case. The server chooses them if the sender does not.
+             * @default null
+             */
+            transfer_id: string | null;
+        };
+        /** @description A participant of a room. */
+        RoomParticipant: {
+            /** @description The name that the participant chose. */
+            name: string;
+            /** @description True while the participant has a socket. */
+            online: boolean;
+            participant_id: string;
+            /** @description The account; null for a guest. */
+            user?: string | null;
+        };
+        /** @description Why a receiver rejects an offer. */
+        RoomReject: {
+            reason?: string | null;
+        };
+        /** @description What a receiver reports. An empty report shows that it is still at work. */
+        RoomReport: {
+            /**
+             * Format: u-int64
+             * @description How much it has, if the bytes do not pass the server.
+             * @default null
+             */
+            bytes_transferred: number | null;
+            /**
+             * @description Why it gives up, such as a full disk. The transfer fails, also after `completed`. The sender may
+             *     report this, too, also about an offer: all its transfers then fail.
+             * @default null
+             */
+            error: string | null;
+            /**
+             * @description The signature of `verified`.
+             * @default null
+             */
+            signature: string | null;
+            /**
+             * @description True if it has stored and verified everything.
+             * @default false
+             */
+            verified: boolean;
+        };
+        /**
+         * @description A transfer in a room, or an offer for all. Each participant who accepts such an offer gets a transfer with
+         *     an id of its own.
+         */
+        RoomTransfer: {
+            /**
+             * @description What the receiver has said in `sealed`.
+             * @default false
+             */
+            accept_sealed: boolean;
+            /** @default null */
+            accept_signature: string | null;
+            /**
+             * @description True once the receiver has accepted it.
+             * @default false
+             */
+            accepted: boolean;
+            /**
+             * Format: u-int64
+             * @default 0
+             */
+            bytes_transferred: number;
+            /**
+             * Format: u-int32
+             * @default 0
+             */
+            chunk_size: number;
+            /**
+             * Format: u-int64
+             * @default 0
+             */
+            chunks_sent: number;
+            /**
+             * Format: date-time
+             * @default null
+             */
+            completed_at: string | null;
+            /**
+             * @description Where the receiver gets the content, once it has accepted. It begins with `/api`: a client puts the
+             *     address of the server before it, with its base path.
+             * @default null
+             */
+            content_url: string | null;
+            /**
+             * @description True if both ends are browsers in one network, and the server is not in it.
+             * @default false
+             */
+            direct: boolean;
+            /**
+             * @description Why it failed, or was cancelled or rejected.
+             * @default null
+             */
+            error: string | null;
+            /**
+             * Format: u-int64
+             * @default null
+             */
+            eta_seconds: number | null;
+            /**
+             * Format: u-int64
+             * @description The length of the list of files; 0 for a single file.
+             * @default 0
+             */
+            file_count: number;
+            /** @default null */
+            file_hash: string | null;
+            /**
+             * Format: u-int64
+             * @default 0
+             */
+            file_size: number;
+            /** @default  */
+            filename: string;
+            /** @default null */
+            hash_signature: string | null;
+            /** @default null */
+            mime_type: string | null;
+            /**
+             * @description The id that the sender chose.
+             * @default
+             */
+            offer_id: string;
+            /**
+             * @description What the offer says in `sealed`.
+             * @default false
+             */
+            offer_sealed: boolean;
+            /**
+             * Format: double
+             * @description From 0 to 100, with two decimals.
+             * @default 0
+             */
+            progress_percent: number;
+            /**
+             * @description Null in an offer for all.
+             * @default null
+             */
+            receiver_id: string | null;
+            /** @default  */
+            room_id: string;
+            /**
+             * @description True if the pieces are sealed: both ends have said so.
+             * @default false
+             */
+            sealed: boolean;
+            /** @default  */
+            sender_id: string;
+            /**
+             * @description The signature of the offer.
+             * @default null
+             */
+            signature: string | null;
+            /** @enum {string} */
+            source?: "sender" | "server";
+            /**
+             * Format: u-int64
+             * @default 0
+             */
+            speed_bytes_per_s: number;
+            /**
+             * Format: date-time
+             * @default null
+             */
+            started_at: string | null;
+            /** @enum {string} */
+            status?: "pending" | "active" | "paused" | "completed" | "failed" | "cancelled" | "rejected";
+            /**
+             * @description True if it stays when its sender leaves.
+             * @default false
+             */
+            stays: boolean;
+            /**
+             * Format: u-int64
+             * @default 0
+             */
+            total_chunks: number;
+            /**
+             * @description 32 hexadecimal digits.
+             * @default
+             */
+            transfer_id: string;
+            /**
+             * @description True once the receiver has reported that it has stored and verified everything.
+             * @default false
+             */
+            verified: boolean;
+            /** @default null */
+            verified_signature: string | null;
+            /**
+             * @description True if the receiver will report `verified`.
+             * @default false
+             */
+            verifies: boolean;
+            /**
+             * @description The participant who is away, and for whom the transfer waits.
+             * @default null
+             */
+            waiting_for: string | null;
+        };
+        /** @description The offers for all, and what a participant sends or receives. */
+        RoomTransfers: {
+            transfers: components["schemas"]["RoomTransfer"][];
         };
         /** @description A rule of a device. */
         RuleEntry: {
@@ -8372,6 +9043,571 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["FoundFiles"];
                 };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_rooms: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewRoom"];
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OpenedRoom"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_rooms_room_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomEntry"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_rooms_room_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_rooms_room_id_file_transfer_offer: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["RoomOffer"] | null;
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomTransfer"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_rooms_room_id_file_transfer_transfer_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_rooms_room_id_file_transfer_transfer_id_accept: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["RoomAccept"] | null;
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomTransfer"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_api_rooms_room_id_file_transfer_transfer_id_chunks_first: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+                first: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/octet-stream": string;
+            };
+        };
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_rooms_room_id_file_transfer_transfer_id_content: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/octet-stream": string;
+                };
+            };
+            /** @description A range of the content */
+            206: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "*/*": unknown;
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_rooms_room_id_file_transfer_transfer_id_files: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomFiles"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_rooms_room_id_file_transfer_transfer_id_pause: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomTransfer"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_rooms_room_id_file_transfer_transfer_id_progress: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomTransfer"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_rooms_room_id_file_transfer_transfer_id_progress: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["RoomReport"] | null;
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomTransfer"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_rooms_room_id_file_transfer_transfer_id_reject: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["RoomReject"] | null;
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomTransfer"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_rooms_room_id_file_transfer_transfer_id_resume: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+                transfer_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomTransfer"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_rooms_room_id_file_transfers: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RoomTransfers"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_rooms_room_id_join: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RoomJoin"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JoinedRoom"];
+                };
+            };
+            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_rooms_room_id_ws: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                room_id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Switching Protocols */
+            101: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
             /** @description A problem. `kind` says what a program can do, `what` is for people */
             default: {

@@ -81,7 +81,7 @@ export function Progress(props: { transfer: Transfer }) {
   const isStopped = () => isReceiver() && !isOver(own()) && own().waiting_for === own().receiver_id;
   const isChecked = () => !own().verifies || own().verified;
   const isDone = () => own().status === "completed" && isChecked();
-  const isPaused = () => own().status === "paused" && !own().waiting_for;
+  const isPaused = () => own().status === "paused" && own().waiting_for !== own().receiver_id;
   const isMoving = () => own().status === "active" && own().speed_bytes_per_s > 0;
 
   function said(): string {
@@ -91,9 +91,10 @@ export function Progress(props: { transfer: Transfer }) {
     if (status === "completed") return place() ? texts().saved(visible(place()!.name)) : texts().received;
     if (status === "failed" || status === "cancelled" || status === "rejected") return texts()[status];
     if (isStopped()) return texts().stopped;
+    if (isPaused()) return texts().paused;
     if (waiting_for || !accepted) return texts().waiting(nameOf(waiting_for ?? receiver_id));
     if (status === "active") return isReceiver() ? texts().receiving : texts().sending;
-    return status === "paused" ? texts().paused : texts().starting;
+    return texts().starting;
   }
 
   const numbers = () => [

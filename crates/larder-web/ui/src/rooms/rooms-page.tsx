@@ -210,7 +210,7 @@ function CodeForm(props: { typed: string; why?: string; isBusy: boolean; onSend:
 function Inside() {
   const offers = createMemo(() => [...new Set(state.transfers.map((one) => one.offer_id))].reverse());
   return (
-    <div class="room">
+    <div class="room" classList={{ lonely: state.participants.length < 2 }}>
       <section class="stack" aria-label={texts().offers}>
         <Show when={isPreparing()}>
           <Busy text={texts().preparing} />
@@ -220,11 +220,9 @@ function Inside() {
           <Busy text={texts().none} />
         </Show>
         <Chooser />
-      </section>
-      <div class="stack">
-        <Invitation />
         <People />
-      </div>
+      </section>
+      <Invitation />
     </div>
   );
 }

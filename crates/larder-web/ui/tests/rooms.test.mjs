@@ -1,0 +1,303 @@
+// People hand files to one another in rooms, through the server.
+
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { connect, createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, afterEach, before, test } from "node:test";
+import { promisify } from "node:util";
+import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
+import { startDevice, until } from "./device.mjs";
+import { button, chooseBy, hashOf, holdFrom, offer, receive } from "./rooms.mjs";
+import { firstLines, program, startServer } from "./server.mjs";
+
+const run = promisify(execFile);
+const pieceBytes = 15 * 65_536;
+/** 40 % of it are whole pieces. With LONG=1, it has 300 MiB. */
+const filmBytes = (process.env.LONG ? 320 : 25) * pieceBytes;
+const inTrip = {
+  "a.txt": "first",
+  "days/empty.txt": "",
+  "days/grüße.bin": randomBytes(2_500_000),
+  z: "last",
+};
+const note = { name: "Note.txt", mimeType: "text/plain", buffer: Buffer.from("hello") };
+
+let server, browser, anna, folder, film, trip;
+let opened = [];
+
+before(async () => {
+  [server, browser] = await Promise.all([startServer("--trusted-proxy", "127.0.0.1"), startBrowser()]);
+  anna = await server.addUser("anna", "owner");
+  folder = await mkdtemp(join(tmpdir(), "larder-rooms-"));
+  [film, trip] = [join(folder, "Film.bin"), join(folder, "Trip")];
+  await writeFile(film, randomBytes(filmBytes));
+  await mkdir(join(trip, "days"), { recursive: true });
+  for (const [path, content] of Object.entries(inTrip)) await writeFile(join(trip, path), content);
+});
+afterEach(() => Promise.all(opened.splice(0).map((page) => page.context().close())));
+after(() => Promise.all([browser?.close(), server?.stop(), rm(folder, { recursive: true })]));
+
+async function open(url, options) {
+  const page = await browser.open(url, { hasWorker: false, ...options });
+  opened.push(page);
+  return page;
+}
+
+/** Returns a page of a member who has opened *Rooms*. */
+async function member(who = anna, url = server.url) {
+  const page = await open(url);
+  await logIn(page, who);
+  await page.getByRole("link", { name: "Rooms" }).click();
+  return page;
+}
+
+const shows = (page, text) => page.getByText(text).first().waitFor();
+/** The same address over plain HTTP, where browsers have no cryptography. */
+const plain = (url) => url.replace("127.0.0.1", "drive.test");
+const assertIsFilm = async (path) => assert.equal(await hashOf(await path), await hashOf(film));
+const warnsOfLeaving = (page) =>
+  page.evaluate(() => !dispatchEvent(new Event("beforeunload", { cancelable: true })));
+
+async function assertIsTrip(path) {
+  await run("diff", ["-r", trip, path]);
+}
+
+/** Returns the folder into which a download was unpacked. */
+async function unpacked(download) {
+  const into = await mkdtemp(join(folder, "zip-"));
+  await run("unzip", ["-q", await download.path(), "-d", into], {
+    env: { ...process.env, LC_ALL: "C.UTF-8" },
+  });
+  return into;
+}
+
+test("a transfer is paused at 40 %, both ends reload, and it goes on", async () => {
+  const sender = await member();
+  await sender.evaluate(() => {
+    navigator.wakeLock.request = async () => ((window.isAwake = true), { release() {} });
+  });
+  const release = await holdFrom(sender, 0.4 * filmBytes);
+  const pieces = [];
+  sender.on("request", (one) => one.method() === "PUT" && pieces.push(one));
+  const guest = await open(await offer(sender, film));
+  await shows(guest, "The server’s operator could read it");
+  const download = await receive(guest);
+  await shows(guest, "40 %");
+  assert.ok((await warnsOfLeaving(sender)) && (await sender.evaluate(() => window.isAwake)));
+  assert.match(pieces[0].headers()["content-digest"], /^sha-256=:.{44}:$/);
+  await button(guest, "Pause").click();
+  await shows(sender, "Paused");
+  for (const page of [guest, sender]) await assertAccessible(page);
+  await guest.reload();
+  await shows(guest, "40 %");
+  const link = sender.url();
+  sender.once("dialog", (question) => question.accept());
+  await sender.goto("about:blank");
+  release();
+  pieces.length = 0;
+  await button(guest, "Resume").click();
+  await shows(guest, "Waiting for anna");
+  await sender.goto(link);
+  await chooseBy(button(sender, "Choose it again"), film);
+  await assertIsFilm(download.path());
+  await shows(sender, "Has arrived");
+  await shows(guest, "It is in your downloads");
+  assert.equal(pieces.length, (0.6 * filmBytes) / pieceBytes);
+  assert.equal(await warnsOfLeaving(sender), false);
+  [sender, guest].forEach(assertNoFaults);
+});
+
+test("a download goes on by itself after its connection was cut", async (t) => {
+  const sockets = new Set();
+  const line = createServer((near) => {
+    const far = connect(new URL(server.url).port, "127.0.0.1");
+    for (const end of [near, far]) sockets.add(end.on("error", () => {}));
+    near.pipe(far).pipe(near);
+  });
+  const cut = () => sockets.forEach((end) => end.destroy());
+  await once(line.listen(0, "127.0.0.1"), "listening");
+  t.after(() => (line.close(), cut()));
+  const sender = await member(anna, `http://drive.test:${line.address().port}`);
+  const release = await holdFrom(sender, 0.4 * filmBytes);
+  const guest = await open(await offer(sender, film));
+  await shows(guest, "Without HTTPS, so could others");
+  const download = await receive(guest);
+  await shows(guest, "40 %");
+  cut();
+  await shows(sender, "No connection");
+  release();
+  await assertIsFilm(download.path());
+  await shows(sender, "Has arrived");
+  await shows(guest, "It is in your downloads");
+});
+
+test("a guest with a phone gets a folder with one tap", async () => {
+  const sender = await member();
+  const link = await offer(sender, trip, "Send a folder");
+  assert.equal(await sender.locator(".room-code").textContent(), link.split("/").at(-1).replace("#", "-"));
+  const phone = await open(plain(link), { size: "phone", scheme: "dark" });
+  await phone.evaluate(() => addEventListener("click", ({ isTrusted }) => (window.taps += isTrusted), true));
+  await phone.evaluate(() => (window.taps = 0));
+  await shows(phone, "4 files · 2.5 MB · from anna");
+  await assertAccessible(phone);
+  const { y, height } = await button(phone, "Download as zip").boundingBox();
+  assert.ok(y + height < phone.viewportSize().height, "it needs no scrolling");
+  const download = await receive(phone);
+  assert.equal(download.suggestedFilename(), "Trip.zip");
+  await assertIsTrip(join(await unpacked(download), "Trip"));
+  assert.equal(await phone.evaluate(() => window.taps), 1);
+  [sender, phone].forEach(assertNoFaults);
+});
+
+test("a code is typed from the log-in page, and keys are enough", async () => {
+  const sender = await member();
+  const [number, words] = (await offer(sender, note)).split("/").at(-1).split("#");
+  const guest = await open(server.url);
+  await guest.getByRole("link", { name: "Got a code?" }).press("Enter");
+  const type = async (code) => (await guest.getByLabel("Code").fill(code), guest.keyboard.press("Enter"));
+  await type(`${number}-apple-fox-rivver-stone`);
+  await shows(guest, "Codes do not have the word “rivver”");
+  await type(`${number}-apple-fox-river-stone`);
+  await shows(guest, "No room has this code");
+  await assertAccessible(guest);
+  assert.doesNotMatch(await guest.content(), /Note\.txt|anna/);
+  const short = words.split("-").map((word) => word.slice(0, 4).toUpperCase());
+  await type([number, ...short].join(" "));
+  const started = guest.waitForEvent("download");
+  await button(guest, "Download").press("Enter");
+  assert.equal(await readFile(await (await started).path(), "utf8"), "hello");
+  assert.equal(await guest.evaluate(() => document.activeElement.ariaLabel), "Note.txt");
+});
+
+test("an offer to one is hidden from a third, and hostile names do no harm", async () => {
+  const sender = await member();
+  const link = await offer(sender, note);
+  const [ben, third] = [await open(link), await open(link)];
+  const hostile = "<img class=xss src=x onerror=alert(1)>";
+  await button(ben, "Change your name").click();
+  await ben.getByLabel("Name", { exact: true }).fill(hostile);
+  await button(ben, "Save").click();
+  await button(third, "Decline").click();
+  await shows(sender, "Declined");
+  const frames = [];
+  third.on("websocket", (socket) => socket.on("framereceived", ({ payload }) => frames.push(payload)));
+  await third.reload();
+  await shows(third, "Declined");
+
+  await button(sender, `Send to ${hostile}`).click();
+  const secret = { ...note, name: `${hostile}secret\u202etxt.exe` };
+  await chooseBy(sender.getByRole("menuitem", { name: "Send files" }), secret);
+  const card = ben.getByRole("article", { name: `${hostile}secret\ufffdtxt.exe` });
+  const started = ben.waitForEvent("download");
+  await button(card, "Download").click();
+  const download = await started;
+  await shows(sender, "Has arrived");
+  for (const asking of [third, await open(server.url)])
+    assert.ok([401, 403, 404].includes((await asking.request.get(download.url())).status()));
+  // This comes after all that the third could have got.
+  await offer(sender, { ...note, name: "Last.txt" });
+  await shows(third, "Last.txt");
+  assert.doesNotMatch(frames.join(), /secret/);
+  for (const page of [sender, ben, third]) assert.equal(await page.locator(".xss").count(), 0);
+  [sender, ben, third].forEach(assertNoFaults);
+});
+
+test("an offer that the server has changed cannot be accepted", async () => {
+  const sender = await member();
+  await routeFirst(sender, "**/offer", (route) =>
+    route.continue({ postData: route.request().postData().replace("Note.txt", "Note.exe") }),
+  );
+  const guest = await open(await offer(sender, note));
+  await shows(guest, "This offer was changed on its way");
+  assert.ok(await button(guest, "Download").isDisabled());
+});
+
+test("a file that changes while it is sent does not arrive", async () => {
+  const sender = await member();
+  const path = join(folder, "Draft.txt");
+  await writeFile(path, "first");
+  const guest = await open(await offer(sender, path));
+  await rm(path);
+  await button(guest, "Download").click();
+  await shows(sender, "“Draft.txt” was changed or removed");
+  await shows(guest, /Failed|Cancelled/);
+});
+
+test("a member saves a folder in a project, and sends it on from there", async () => {
+  const link = await offer(await member(), trip, "Send a folder");
+  const ben = await member(await server.addUser("ben"));
+  await ben.getByLabel("Code").fill(link);
+  await button(ben, "Enter the room").click();
+  await button(ben, "Save to a project …").click();
+  await button(ben, "Save here").click();
+  await shows(ben, "Saved in “home”");
+  await button(ben, "Leave").click();
+  await ben.getByRole("link", { name: "home" }).click();
+
+  await button(ben, "More for Trip").click();
+  await ben.getByRole("menuitem", { name: "Send" }).click();
+  await ben.getByRole("switch", { name: "It stays there" }).click();
+  await assertAccessible(ben);
+  await button(ben, "Send").click();
+  await shows(ben, "You can close this page");
+  assertNoFaults(ben);
+  const own = ben.url();
+  assert.equal(await warnsOfLeaving(ben), false);
+  await ben.close();
+  const guest = await open(own);
+  await assertIsTrip(join(await unpacked(await receive(guest)), "Trip"));
+  assert.equal(await guest.getByRole("alert").count(), 0);
+});
+
+test("a file is left as a link, which works once", async () => {
+  await server.put("Note.txt", "another one");
+  const sender = await member();
+  await offer(sender, note);
+  await button(sender, "Leave it as a link").click();
+  const link = await sender.locator("code").textContent();
+  const guest = await open(link);
+  await guest.getByRole("link", { name: "Download" }).click();
+  await shows(guest, "hello");
+  const notes = async () => {
+    const { items } = await (await server.send("GET", "/api/projects/home/files/")).json();
+    return items.map(({ name }) => name).filter((name) => name.startsWith("Note"));
+  };
+  await until(notes, ["Note.txt"]);
+  assert.equal((await fetch(link)).ok, false);
+});
+
+test("a shell sends to a browser, and a browser to a shell", async (t) => {
+  const device = await startDevice(server, anna, "Laptop");
+  t.after(() => device.stop());
+  const shell = spawn(program, ["send", film], { env: device.env });
+  t.after(() => shell.kill());
+  const ended = once(shell, "exit");
+  const [link] = (await firstLines(shell, /#[a-z-]+\s/)).match(/http\S+#[a-z-]+/);
+  const guest = await open(link);
+  await assertIsFilm((await receive(guest)).path());
+  assert.equal(await guest.getByRole("alert").count(), 0);
+  assert.deepEqual(await ended, [0, null]);
+
+  const sender = await member();
+  const own = await offer(sender, trip, "Send a folder");
+  await run(program, ["receive", own, device.folder], { env: device.env });
+  await assertIsTrip(device.path("Trip"));
+  await shows(sender, "Has arrived");
+});
+
+test("a room comes back after a restart of the server, and its creator ends it", async () => {
+  const sender = await member();
+  const guest = await open(await offer(sender, note));
+  await button(guest, "Download").waitFor();
+  await server.restart(() => shows(guest, "No connection"));
+  await guest.getByText("No connection").waitFor({ state: "detached" });
+  assert.equal(await readFile(await (await receive(guest)).path(), "utf8"), "hello");
+  await button(sender, "End the room").click();
+  await button(sender.getByRole("dialog"), "End the room").click();
+  await shows(guest, "This room has ended");
+});
