@@ -70,6 +70,7 @@ mod devices {
     mod lost_cache;
     mod on_demand;
     mod one_device;
+    mod peers;
     mod pinning;
     mod pushing;
     mod rules;

@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Time limit for programs, in seconds. One that takes longer hangs.
 const LIMIT_S: u64 = 30;
 
+/// The number of namespaces that this process has created.
+static MADE: AtomicU32 = AtomicU32::new(0);
+
 /// A network namespace. Dropping it deletes it.
 pub struct Namespace {
     name: String,
@@ -19,7 +22,6 @@ pub struct Namespace {
 impl Namespace {
     /// Creates a namespace. Returns `None` if this user is not allowed to.
     pub fn new() -> Option<Namespace> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let id = std::process::id();
         let name = format!("larder-{id}-{number}");
@@ -49,6 +51,30 @@ impl Namespace {
             &["-n", name, "link", "set", "lo", "up"],
         ];
         commands.iter().all(|arguments| ip(arguments)).then_some(namespace)
+    }
+
+    /// Creates namespaces that reach one another over a bridge in the first one, and nothing else. Their
+    /// addresses begin with `network`, such as `10.9.0.`. Returns `None` if this user is not allowed to.
+    pub fn on_one_link(network: &str, count: usize) -> Option<Vec<Namespace>> {
+        let mut all: Vec<Namespace> = Vec::new();
+        for host in 1..=count {
+            let name = format!("larder-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+            let address: IpAddr = format!("{network}{host}").parse().expect("the address is valid");
+            ip(&["netns", "add", &name]).then_some(())?;
+            all.push(Namespace { name: name.clone(), address });
+            let first = &all[0].name;
+            let link = if host == 1 {
+                format!("-n {name} link add lan address 02:00:00:00:00:01 type bridge")
+            } else {
+                let pair = format!("-n {first} link add port{host} type veth peer name lan netns {name}");
+                format!("{pair};-n {first} link set port{host} master lan up")
+            };
+            let prefix = if address.is_ipv4() { "24" } else { "64 nodad" };
+            let own = format!("-n {name} addr add {address}/{prefix} dev lan");
+            let commands = format!("{link};{own};-n {name} link set lan up;-n {name} link set lo up");
+            commands.split(';').all(|command| ip(&command.split(' ').collect::<Vec<_>>())).then_some(())?;
+        }
+        Some(all)
     }
 
     /// Returns the address of programs in the namespace.

@@ -130,6 +130,17 @@ impl Place {
         self
     }
 
+    /// Lets servers, mounts and log-ins run in this namespace.
+    pub fn in_namespace(mut self, namespace: Namespace) -> Place {
+        self.namespace = Some(namespace);
+        self
+    }
+
+    /// Returns `command`, changed to run in the namespace if there is one.
+    fn inside(&self, command: Command) -> Command {
+        self.namespace.as_ref().map(|namespace| namespace.enter(&command)).unwrap_or(command)
+    }
+
     /// Gives all commands a configuration file with this content.
     pub fn configured(self, toml: &str) -> Place {
         std::fs::write(self.configuration(), toml).expect("the configuration is written");
@@ -232,7 +243,7 @@ impl Place {
     #[track_caller]
     pub fn log_in_as(&self, address: SocketAddr, [user, password]: [&str; 2]) {
         let login = &["login", &format!("http://{address}"), "--user", user, "--password-stdin"];
-        process::start(&mut self.command(login)).feed(password.as_bytes()).finish(60).ok();
+        process::start(&mut self.inside(self.command(login))).feed(password.as_bytes()).finish(60).ok();
     }
 
     /// Mounts `home` of the server at `address`, and waits until that is done.
@@ -262,7 +273,7 @@ impl Place {
         let point = self.watchdog.as_ref().expect("the place was created with a mount").point();
         let mut command = self.command(&["mount", project]);
         command.arg(point).args(&self.arguments);
-        command
+        self.inside(command)
     }
 
     fn spawn(&self) -> Server {
@@ -278,7 +289,7 @@ impl Place {
             let listen = format!("127.0.0.1:{}", self.port);
             return self.spawn_as(command.args(["--listen", &listen]).args(&self.arguments));
         };
-        let listen = format!("{}:0", namespace.address());
+        let listen = SocketAddr::new(namespace.address(), 0).to_string();
         command.args(["--listen", &listen, "--insecure-http"]).args(&self.arguments);
         self.spawn_as(&mut namespace.enter(&command))
     }
