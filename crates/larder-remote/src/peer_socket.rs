@@ -83,6 +83,7 @@ impl SocketTask {
             let mut pause = retry.next_delay((self.jitter)());
             if let Err(error) = served {
                 tracing::debug!(%error, "connection for peers lost");
+                pause = pause.max(error.retry_after().unwrap_or_default().min(REFUSED_PAUSE));
                 if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound) {
                     // This device has lost access, or the server introduces none.
                     peers.adopt(connection, Vec::new());

@@ -243,7 +243,9 @@ impl Place {
     #[track_caller]
     pub fn log_in_as(&self, address: SocketAddr, [user, password]: [&str; 2]) {
         let login = &["login", &format!("http://{address}"), "--user", user, "--password-stdin"];
-        process::start(&mut self.inside(self.command(login))).feed(password.as_bytes()).finish(60).ok();
+        let mut login = self.command(login);
+        login.args(self.namespace.as_ref().map(|_| "--insecure-http"));
+        process::start(&mut self.inside(login)).feed(password.as_bytes()).finish(60).ok();
     }
 
     /// Mounts `home` of the server at `address`, and waits until that is done.

@@ -15,9 +15,14 @@ use larder_protocol::{
 use larder_team::{CacheLink, Caller, HolderConnection};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+/// The shortest time between two listeners of a device. Each makes all of its peers store a new list.
+const DESCRIPTION_PAUSE: Duration = Duration::from_millis(200);
 
 /// The connection of a device.
 struct Session {
@@ -26,6 +31,8 @@ struct Session {
     calls: UnboundedReceiver<ChunkCall>,
     /// The list of peers that the device has; `None` if it waits for one.
     peers: Option<Vec<WirePeer>>,
+    /// When the device last said where it listens.
+    described_at: Instant,
     _slot: StreamSlot,
 }
 
@@ -47,7 +54,8 @@ pub(crate) async fn open(
     } else {
         (service.api.take_slot(&caller)?, holders.connect(&caller, service.number)?)
     };
-    let session = Session { service: service.clone(), holder, calls, peers: None, _slot: slot };
+    let described_at = Instant::now() - DESCRIPTION_PAUSE;
+    let session = Session { service: service.clone(), holder, calls, peers: None, described_at, _slot: slot };
     Ok(upgrade.open(&service.api, HOLDER_MESSAGE_MAX_BYTES, |socket| session.run(socket)))
 }
 
@@ -101,7 +109,7 @@ impl Session {
     }
 
     /// Takes a message of the device. Ends the session if it violates the protocol.
-    async fn take(&self, received: Received) -> Result<(), End> {
+    async fn take(&mut self, received: Received) -> Result<(), End> {
         match received {
             Received::Beat => self.service.lane.check_account().map_err(|_| End::Close(CloseCode::Policy)),
             Received::Binary(bytes) => {
@@ -113,6 +121,10 @@ impl Session {
             Received::Text(text) => {
                 // An unknown state is from a later version.
                 let state: WireHolderState = serde_json::from_str(&text).unwrap_or_default();
+                if state.neighbourhood.is_some() {
+                    sleep_until(self.described_at + DESCRIPTION_PAUSE).await;
+                    self.described_at = Instant::now();
+                }
                 if self.holder.set_state(state) {
                     update_transfers(&self.service, self.holder.device(), self.holder.cache().is_none());
                 }

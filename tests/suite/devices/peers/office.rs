@@ -53,7 +53,8 @@ impl Office {
     /// Starts a device that knows the name of the film.
     fn device(&mut self, arguments: &[&str]) -> (Server, Place) {
         let desk = self.desks.pop().expect("there are enough namespaces");
-        let place = Place::new().mounted(550).with(arguments).with(&["--cache-size", "8GiB"]).in_namespace(desk);
+        let place =
+            Place::new().mounted(550).with(arguments).with(&["--cache-size", "8GiB"]).in_namespace(desk);
         place.log_in(self.address);
         let running = self.mount(&place);
         assert_eq!(fs::read_dir(place.mount()).expect("the folder is listed").count(), 1);
