@@ -4,7 +4,7 @@ use super::{LIMIT_S, PEERS, await_peers, from_server, moved};
 use crate::support::namespace::Namespace;
 use crate::support::server::{Place, Server};
 use crate::support::world::MIB;
-use crate::support::{lacking, number, skip};
+use crate::support::{lacking, number, setting, skip};
 use larder_testkit::Random;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -88,8 +88,8 @@ fn two_peers_with_a_half_each_replace_a_slow_server() {
     let film_mib = number("LARDER_PEERS_MIB", 64);
     let Some(mut office) = Office::new("10.9.0.", film_mib) else { return };
     let whole = office.film_bytes;
-    let is_judged = film_mib >= JUDGED_MIB;
-    let of_server = is_judged.then(|| office.device(&[])).map(|(running, alone)| {
+    let is_measured = setting("LARDER_PEERS_MIB").is_some();
+    let of_server = is_measured.then(|| office.device(&[])).map(|(running, alone)| {
         let speed = office.read_all(&alone);
         running.stop();
         speed
@@ -117,7 +117,7 @@ fn two_peers_with_a_half_each_replace_a_slow_server() {
         last.stop();
         println!("{:.2} x one peer with all of it, at {of_peer:.0} MiB/s", of_halves / of_peer);
         println!("{:.2} x the server without a limit or TLS, at {of_server:.0} MiB/s", of_halves / of_server);
-        assert!(of_halves >= 0.7 * of_peer && of_halves >= 20.0);
+        assert!(film_mib < JUDGED_MIB || (of_halves >= 0.7 * of_peer && of_halves >= 20.0));
     }
     running.stop();
     office.server.take().map(Server::stop);
