@@ -22,6 +22,7 @@ mod server {
     mod packaging;
     mod requests;
     mod rest;
+    mod rooms;
     mod schema;
     pub mod shares;
     mod thumbnails;

@@ -118,6 +118,7 @@ pub struct RoomOffer {
     /// The name of the file, or of the whole. It has no `/`.
     pub filename: String,
     /// In bytes. With `files`, it is the sum of their sizes.
+    #[serde(alias = "size")]
     pub file_size: u64,
     pub mime_type: Option<String>,
     /// The participant who may accept it; null for all.

@@ -8,7 +8,7 @@ use crate::transfer::Transfer;
 use crate::{MediaTypes, Participant};
 use bytes::Bytes;
 use larder_core::{Error, Result};
-use larder_messages::RoomStatus;
+use larder_messages::{ROOM_SENDER_LEFT, RoomStatus};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +71,9 @@ impl Participant {
         }
         let transfer_id = transfer.entry.transfer_id.clone();
         room.update_all();
+        if !range.is_empty() && room.transfers[index].relay.position(&wake).is_none() {
+            return Err(Error::conflict(ROOM_SENDER_LEFT));
+        }
         Ok(Content { receiver: self.clone(), transfer_id, range, wake })
     }
 

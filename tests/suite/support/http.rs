@@ -86,8 +86,8 @@ impl Client {
     pub fn open(&self, line: &str, fields: &str) -> (BufReader<TcpStream>, String) {
         let Client { address, authorization, .. } = self;
         let mut stream = connect(*address).expect("the client connects");
-        let head =
-            format!("{line} HTTP/1.1\r\nHost: {address}\r\nAuthorization: {authorization}\r\n{fields}\r\n");
+        let own = if authorization.is_empty() { "" } else { &format!("Authorization: {authorization}\r\n") };
+        let head = format!("{line} HTTP/1.1\r\nHost: {address}\r\n{own}{fields}\r\n");
         stream.get_mut().write_all(head.as_bytes()).expect("the request is sent");
         let mut answer = String::new();
         while !answer.ends_with("\r\n\r\n") {

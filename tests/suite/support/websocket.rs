@@ -22,9 +22,24 @@ impl WebSocket {
     /// Opens the WebSocket at `path` with the credentials of `client`.
     #[track_caller]
     pub fn open(client: &Client, path: &str) -> WebSocket {
-        let (stream, answer) = client.open(&format!("GET {path}"), HANDSHAKE);
+        Self::open_with(client, path, HANDSHAKE)
+    }
+
+    /// Does the same with these header fields, which include [`HANDSHAKE`].
+    #[track_caller]
+    pub fn open_with(client: &Client, path: &str, fields: &str) -> WebSocket {
+        let (stream, answer) = client.open(&format!("GET {path}"), fields);
         assert!(answer.starts_with("HTTP/1.1 101 "), "{path}: {answer}");
         WebSocket(stream)
+    }
+
+    /// Sends a message below 64 KiB.
+    pub fn send(&mut self, message: &Value) {
+        let text = message.to_string();
+        let length = u16::try_from(text.len()).expect("it is short").to_be_bytes();
+        let length = if text.len() < 126 { vec![0x80 | length[1]] } else { [&[0xfe], &length[..]].concat() };
+        let frame = [&[TEXT], &length[..], &[0; 4], text.as_bytes()].concat();
+        self.0.get_mut().write_all(&frame).expect("the connection is open");
     }
 
     /// Shows the server that the client is still there.

@@ -147,6 +147,8 @@ const EXPECTED: &[(&str, Row)] = &[
     ("DELETE /api/projects/{project}/shares/{id}", SHARE),
     ("GET /api/invites/{token}", OPEN),
     ("POST /api/invites/{token}/accept", [0, 403, 403, 0, 0, 0, 0, 0, 0, 0, 0, 0]),
+    ("POST /api/rooms", READ),
+    ("POST /api/rooms/{room_id}/join", OPEN),
     ("GET /api/devices", READ),
     ("POST /api/devices", PRESENT),
     ("GET /api/devices/{id}", READ),
@@ -202,6 +204,34 @@ const EXPECTED: &[(&str, Row)] = &[
     ("PATCH /api/v1/tus/{id}", UPLOAD),
     ("DELETE /api/v1/tus/{id}", UPLOAD),
     ("DELETE /api/projects/{project}/members/{caller}", [401, 403, 403, 0, 0, 0, 0, 404, 403, 403, 0, 0]),
+];
+
+/// The same within a room, below `/api/rooms/{room_id}`. The callers are the creator, the sender and the
+/// receiver of a transfer, another participant, a guest of another room, an admin who has not joined, a token
+/// of the sender that may only read, and a stranger.
+type RoomRow = [u16; 8];
+
+const IN_ROOM: RoomRow = [0, 0, 0, 0, 404, 404, 404, 404];
+const BOTH_ENDS: RoomRow = [404, 0, 0, 404, 404, 404, 404, 404];
+const SENDER: RoomRow = [404, 0, 403, 404, 404, 404, 404, 404];
+const RECEIVER: RoomRow = [404, 403, 0, 404, 404, 404, 404, 404];
+
+const EXPECTED_IN_ROOMS: &[(&str, RoomRow)] = &[
+    ("GET ", IN_ROOM),
+    ("DELETE ", [0, 403, 403, 403, 404, 404, 404, 404]),
+    ("GET /ws", IN_ROOM),
+    ("GET /file-transfers", IN_ROOM),
+    ("POST /file-transfer/offer", IN_ROOM),
+    ("POST /file-transfer/{transfer_id}/accept", RECEIVER),
+    ("POST /file-transfer/{transfer_id}/reject", RECEIVER),
+    ("POST /file-transfer/{transfer_id}/pause", BOTH_ENDS),
+    ("POST /file-transfer/{transfer_id}/resume", BOTH_ENDS),
+    ("GET /file-transfer/{transfer_id}/progress", BOTH_ENDS),
+    ("POST /file-transfer/{transfer_id}/progress", RECEIVER),
+    ("DELETE /file-transfer/{transfer_id}", BOTH_ENDS),
+    ("GET /file-transfer/{transfer_id}/files", BOTH_ENDS),
+    ("GET /file-transfer/{transfer_id}/content", RECEIVER),
+    ("PUT /file-transfer/{transfer_id}/chunks/{first}", SENDER),
 ];
 
 /// Returns the status of a refusal, or 0 if the caller may make the call.
@@ -281,8 +311,48 @@ fn each_endpoint_answers_each_caller_as_listed() {
         for method in operations.as_object().expect("the path has methods").keys() {
             let line = format!("{} {path}", method.to_uppercase());
             let is_listed = |(listed, _): &(&str, Row)| listed.split('?').next() == Some(&line[..]);
-            assert!(EXPECTED.iter().any(is_listed), "{line} is not listed");
+            let in_room = line.replace("/api/rooms/{room_id}", "");
+            let is_of_room = EXPECTED_IN_ROOMS.iter().any(|(listed, _)| *listed == in_room);
+            assert!(is_of_room || EXPECTED.iter().any(is_listed), "{line} is not listed");
         }
+    }
+}
+
+#[test]
+fn each_endpoint_of_a_room_answers_as_listed() {
+    let world = World::new();
+    let People { viewer, owner, admin, tokens: [reader, ..], .. } = People::new(&world);
+    let reader = reader.expect("the token is valid");
+    let proof = "the proof of the room";
+    let join = |room: &str, user: Option<&Caller>| {
+        let line = format!("POST /api/rooms/{room}/join");
+        send(&world, user.ok_or(AuthError::Unknown), &line, &[], &json!({ "proof": proof })).json()
+    };
+    for &(line, expected) in EXPECTED_IN_ROOMS {
+        let answers = std::array::from_fn(|who| {
+            for room in ["1", "2"] {
+                ok(&world, &viewer, "POST /api/rooms", json!({ "room_id": room, "proof": proof }));
+            }
+            let users = [("1", Some(&viewer)), ("1", Some(&owner)), ("1", None), ("1", None), ("2", None)];
+            let joined = users.map(|(room, user)| join(room, user));
+            let offer = json!({ "filename": "secret", "receiver_id": joined[2]["participant_id"] });
+            let offer = ok(&world, &owner, "POST /api/rooms/1/file-transfer/offer", offer);
+            let line = line.replace("{transfer_id}", offer["transfer_id"].as_str().expect("it has an id"));
+            let line = line.replace("{first}", "0");
+            let token = joined.get(who).and_then(|joined| joined["token"].as_str());
+            let headers = Vec::from_iter(token.map(|token| ("Larder-Room", token)));
+            let caller = [&admin, &reader].get(who.wrapping_sub(5)).copied().ok_or(AuthError::Unknown);
+            let [answer, closed] = [" /api/rooms/1", " /api/rooms/3"]
+                .map(|room| send(&world, caller, &line.replace(' ', room), &headers, &json!({})));
+            assert!(answer.status < 500, "{who}: {line}: {}", answer.text());
+            assert!([1, 2].contains(&who) || !answer.text().contains("secret"), "{who}: {line}");
+            assert!(who < 4 || answer.text() == closed.text(), "{who} learns that it is open: {line}");
+            for room in ["1", "2"] {
+                send(&world, Ok(&viewer), &format!("DELETE /api/rooms/{room}"), &[], &Value::Null);
+            }
+            if matches!(answer.status, 401 | 403 | 404) { answer.status } else { 0 }
+        });
+        assert_eq!(answers, expected, "{line}");
     }
 }
 

@@ -23,6 +23,15 @@ const TESTED_ELSEWHERE: [&str; 5] = [
 /// Requests that create nothing, or nothing that could be there twice. A new one belongs here only if that is
 /// true for it, too.
 const NO_CREATIONS: &[&str] = &[
+    // Clients choose the ids in rooms.
+    "/api/rooms",
+    "/api/rooms/{room_id}/join",
+    "/api/rooms/{room_id}/file-transfer/offer",
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/accept",
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/reject",
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/pause",
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/resume",
+    "/api/rooms/{room_id}/file-transfer/{transfer_id}/progress",
     // Their answers are not remembered: see `docs/design/people.md`.
     "/api/auth/login",
     "/api/auth/login/link",

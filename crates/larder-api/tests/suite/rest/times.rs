@@ -118,7 +118,8 @@ fn all_answers_have_times_as_rfc_3339() {
     let document = ok(&world, &ann, "GET /api/openapi.json", Value::Null);
     for (path, operations) in document["paths"].as_object().expect("the document has paths") {
         let answer = &operations["get"]["responses"]["200"]["content"]["application/json"];
-        if !answer.is_object() || WITHOUT_TIMES.contains(&path.as_str()) {
+        // The tests of `larder-rooms` compare the times of rooms.
+        if !answer.is_object() || path.starts_with("/api/rooms/") || WITHOUT_TIMES.contains(&path.as_str()) {
             continue;
         }
         let line = path.replace("{project}", "home").replace("{name}", "ann").replace("{path}", "letter");

@@ -17,7 +17,7 @@ use larder_core::{
 };
 use larder_device_api::DeviceApi;
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts, WriteTarget};
-use larder_rest::{Rest, RestParts, UserLimiter};
+use larder_rest::{Rest, RestParts, RoomToken, UserLimiter};
 use larder_store::catalog::{Cursor, NewNode, RawTable};
 use larder_store::faulty::{Faults, Faulty};
 use larder_store::log::{self, LogStore};
@@ -129,7 +129,11 @@ impl Apis {
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<larder_api::BodyError>,
     {
-        let request = request.map(larder_api::incoming);
+        let mut request = request.map(larder_api::incoming);
+        if let Some(Ok(secret)) = request.headers().get("larder-room").map(|token| token.to_str()) {
+            let token = RoomToken { secret: secret.to_owned(), is_cookie: false };
+            request.extensions_mut().insert(token);
+        }
         if larder_rest::has(request.uri().path()) {
             self.rest.handle(request, by).await
         } else {

@@ -1,0 +1,6 @@
+//! Rooms on a clock that the tests move.
+
+mod limits;
+mod relay;
+mod states;
+mod support;
