@@ -61,7 +61,7 @@ impl ServedRooms {
 
 /// Returns true if two clients are in one network, and the server is in another.
 fn are_near(one: IpAddr, other: IpAddr) -> bool {
-    one == other && one.to_canonical().is_ipv4() && !larder_protocol::is_local(one)
+    larder_protocol::is_one_network(one, other) && !larder_protocol::is_local(one)
 }
 
 fn served(call: &ApiCall) -> Result<&ServedRooms> {
@@ -184,4 +184,24 @@ pub(crate) fn files(call: &ApiCall) -> Outcome {
         files: &'a [RoomFile],
     }
     Ok(Reply::ok(&Listed { files: &participant(call)?.files(call.param("transfer_id"))? }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_neighbours_far_from_the_server_are_near() {
+        for (one, other, expected) in [
+            ("198.18.0.1", "198.18.0.1", true),
+            ("198.18.0.1", "198.18.0.2", false),
+            ("192.168.1.2", "192.168.1.2", false),
+            ("2001:db8::1", "2001:db8::2", true),
+            ("2001:db8::1", "2001:db8:0:1::1", false),
+            ("fd00::1", "fd00::2", false),
+        ] {
+            let [own, others] = [one, other].map(|text| text.parse().expect("the address is valid"));
+            assert_eq!(are_near(own, others), expected, "{one} and {other}");
+        }
+    }
 }

@@ -132,7 +132,7 @@ fn ten_transfers_take_less_than_ten_megabytes_each() {
     let ids = [(); 10].map(|()| anna.offer_to(&mut ben, 500_000_000));
     assert_eq!(anna.send("POST offer", &[JSON], small.as_bytes()).status, 429);
 
-    let before_kib = server.status_kib("RssAnon");
+    let before_kib = server.status_kib("RssAnon:");
     let downloads = ids.each_ref().map(|id| super::begin_download(&ben, id));
     // The receiver takes nothing, so this ends when all buffers are full.
     let piece = file_of(15 << 16);
@@ -141,7 +141,7 @@ fn ten_transfers_take_less_than_ten_megabytes_each() {
             .take_while(|n| anna.send(&format!("PUT {id}/chunks/{}", 15 * n), &[], &piece).status == 204);
         assert!((7..30).contains(&sent.count()));
     }
-    let grown_bytes = server.status_kib("RssAnon").saturating_sub(before_kib) << 10;
+    let grown_bytes = server.status_kib("RssAnon:").saturating_sub(before_kib) << 10;
     assert!(grown_bytes < 10 * 10_000_000, "{grown_bytes} bytes");
 
     // The place is free, and the download has ended, as soon as the call is answered.
