@@ -40,6 +40,7 @@ mod people {
     mod owner;
     mod revoked;
     mod roles;
+    mod sending;
     mod sessions;
     mod team;
     mod tokens;

@@ -6,6 +6,7 @@
 //!   again. `calls` counts what it does, and `peers` takes chunks from other devices.
 //! - `rest` has the calls of the REST API. [`transfer`] sends and receives files with them, [`scheduled`]
 //!   runs the schedules of this device, and `account` follows the projects of its user.
+//! - [`room`] hands files from person to person.
 
 mod account;
 mod calls;
@@ -24,6 +25,7 @@ mod rate_limits;
 mod response;
 mod response_timeout;
 mod rest;
+pub mod room;
 mod saved;
 pub mod scheduled;
 mod tls;

@@ -32,6 +32,8 @@ pub enum Credentials<'a> {
     Session(&'a Session),
     /// None yet: the user logs in with a browser.
     Browser,
+    /// None: a guest of a room has no account.
+    Guest,
 }
 
 /// A session of a user at a server.
@@ -76,9 +78,10 @@ impl Peer {
             }
             Credentials::Session(_) => (String::new(), format!("{server}: the login has ended")),
             Credentials::Browser => ("Bearer ".to_owned(), format!("{server} rejected the login")),
+            Credentials::Guest => (String::new(), format!("{server} rejected this guest")),
         };
         let foreign = match credentials {
-            Credentials::Token(_) => ErrorKind::Unavailable,
+            Credentials::Token(_) | Credentials::Guest => ErrorKind::Unavailable,
             Credentials::Password(..) | Credentials::Session(_) | Credentials::Browser => ErrorKind::Invalid,
         };
         let session = match credentials {
@@ -100,6 +103,7 @@ impl Peer {
             Some(Session { cookie, csrf_token }) => {
                 request.header(header::COOKIE, cookie).header(CSRF_TOKEN, csrf_token)
             }
+            None if authorization.is_empty() => request,
             None => request.header(header::AUTHORIZATION, authorization),
         };
         self.code.iter().fold(request, |request, code| request.header(CODE, code))

@@ -7,7 +7,7 @@ use std::fmt::Write;
 /// are words of earlier versions.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Begin", &["up", "login", "mount", "umount", "status", "doctor"]),
-    ("Use files", &["copy", "sync", "publish", "search"]),
+    ("Use files", &["copy", "send", "receive", "sync", "publish", "search"]),
     ("Undo", &["versions", "deleted", "restore", "undo", "conflicts"]),
     ("Decide what is on this device", &["pin", "unpin", "free", "fetch", "pause", "resume", "limit"]),
     ("Let others in", &["user", "project", "share", "invite", "access"]),
@@ -161,7 +161,7 @@ mod tests {
         let grouped: Vec<&str> = GROUPS.into_iter().flat_map(|(_, names)| names.iter().copied()).collect();
         let listed = program.get_subcommands().filter(|command| !command.is_hide_set());
         let mut names: Vec<&str> = listed.map(Command::get_name).collect();
-        assert_eq!((names.len(), grouped.len()), (28, 28));
+        assert_eq!((names.len(), grouped.len()), (30, 30));
         let admin = program.find_subcommand("admin").expect("there is `larder admin`");
         names.extend(admin.get_subcommands().map(Command::get_name));
         for command in names {

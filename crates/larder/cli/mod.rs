@@ -8,13 +8,15 @@
 //!   use.
 //! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, which `escape` protects
 //!   from names.
-//! - `help` arranges `larder --help`. `systemd` asks about the units of Larder.
+//! - `help` arranges `larder --help`. `systemd` asks about the units of Larder. `interruption` ends a command
+//!   at a signal.
 
 pub mod commands;
 pub mod context;
 pub mod escape;
 pub mod failure;
 pub mod help;
+pub mod interruption;
 pub mod output;
 pub mod progress;
 pub mod project_path;
@@ -63,6 +65,7 @@ use team::invite::InviteArgs;
 use team::member::MemberArgs;
 use team::password::PasswordArgs;
 use team::project::ProjectArgs;
+use team::rooms::{ReceiveArgs, SendArgs};
 use team::schedule::ScheduleArgs;
 use team::search::SearchArgs;
 use team::share::ShareArgs;
@@ -109,6 +112,8 @@ enum HouseholdCommand {
     Status(StatusArgs),
     Doctor(DoctorArgs),
     Copy(CopyArgs),
+    Send(SendArgs),
+    Receive(ReceiveArgs),
     Sync(SyncArgs),
     Publish(PublishArgs),
     Search(SearchArgs),
@@ -232,6 +237,8 @@ impl HouseholdCommand {
             HouseholdCommand::Status(args) => args.run(context),
             HouseholdCommand::Doctor(args) => args.run(context),
             HouseholdCommand::Copy(args) => args.run(context),
+            HouseholdCommand::Send(args) => args.run(context),
+            HouseholdCommand::Receive(args) => args.run(context),
             HouseholdCommand::Sync(args) => args.run(context),
             HouseholdCommand::Publish(args) => args.run(context),
             HouseholdCommand::Search(args) => args.run(context),

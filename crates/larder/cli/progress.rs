@@ -30,10 +30,10 @@ pub fn show_during<T>(work: impl FnOnce(&(dyn Fn(&TaskProgress) + Sync)) -> T) -
 
 /// A progress bar that appears with the first progress, on a terminal only.
 #[derive(Default)]
-struct Bar(Mutex<Option<ProgressBar>>);
+pub struct Bar(Mutex<Option<ProgressBar>>);
 
 impl Bar {
-    fn show(&self, step: &TaskProgress) {
+    pub fn show(&self, step: &TaskProgress) {
         let mut bar = self.0.lock();
         let bar = bar.get_or_insert_with(|| {
             // indicatif draws on standard error, and only on a terminal.
@@ -55,8 +55,8 @@ impl Bar {
         bar.set_position(step.done);
     }
 
-    /// Removes the bar.
-    fn end(&self) {
+    /// Removes the bar, until the next progress.
+    pub fn end(&self) {
         if let Some(bar) = self.0.lock().take() {
             bar.finish_and_clear();
         }

@@ -32,6 +32,8 @@ const SEND_WAIT: Duration = Duration::from_secs(5);
 pub struct DaemonParts {
     /// URL of the server, if it listens.
     pub url: Option<String>,
+    /// The URL under which others reach it.
+    pub public_url: Option<String>,
     /// Its certificate, if it uses TLS.
     pub tls: Option<Arc<Tls>>,
     /// Bandwidth limits, if it listens.

@@ -36,6 +36,9 @@ pub struct StatusAnswer {
     pub pid: Option<u32>,
     /// Its URL, if it listens.
     pub url: Option<String>,
+    /// The URL under which others reach it, if its operator has said that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_url: Option<String>,
     /// The fingerprint of its certificate, if it uses TLS.
     pub fingerprint: Option<String>,
     /// When that certificate ends; `None` if that is later than a [`Timestamp`] can be, in 2262.
@@ -229,6 +232,7 @@ impl Operator {
             running: daemon.is_some(),
             pid: daemon.map(|_| std::process::id()),
             url: daemon.and_then(|daemon| daemon.url.clone()),
+            public_url: daemon.and_then(|daemon| daemon.public_url.clone()),
             fingerprint: tls.map(|tls| tls.fingerprint()),
             certificate_end: certificate_end.filter(|end| *end < Timestamp(i64::MAX)).map(rfc3339),
             mounts: daemon.map(|daemon| daemon.mounts.list()).unwrap_or_default(),

@@ -94,10 +94,7 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
         Tls::load(files.clone())?;
     }
     let socket = plan.http.as_ref().map(|http| http_server::reserve(http.listen)).transpose()?;
-    let store = plan.store.clone();
-    // Opening a mirror may have to ask its server, which blocks.
-    let opened = tokio::task::spawn_blocking(move || client::open(&store)).await;
-    let opened = Arc::new(opened.unwrap_or_else(|_| Err(Error::internal("opening the drive failed")))?);
+    let opened = Arc::new(open(plan.store.clone()).await?);
     let mut ready = Ready { data: data.clone(), command: plan.command, ..Ready::default() };
     let tls = plan.http.as_ref().map(|http| http_server::certificate(http, &data)).transpose()?.flatten();
     if matches!(source, Some(CertificateSource::SelfSigned)) {
@@ -133,7 +130,8 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
     let serves = http_server.is_some();
     let socket = server::listen(&data)?;
     let parts = DaemonParts {
-        url: http_server.as_ref().map(|http_server| http_server.url.clone()),
+        url: ready.url.clone(),
+        public_url: ready.public_url.clone(),
         tls: tls.clone(),
         limiter: http_server.as_ref().map(|http_server| http_server.limiter.clone()),
         mounts,
@@ -152,6 +150,12 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
     ready.announce(plan.json)?;
     let until = signals.wait_for_stop(tls, operator.clone()).await;
     end(tasks, operator).await.and(until)
+}
+
+/// Opens the drive on another thread. A mirror may have to ask its server, which blocks.
+async fn open(store: StoreSettings) -> Result<OpenDrive> {
+    let opened = tokio::task::spawn_blocking(move || client::open(&store)).await;
+    opened.unwrap_or_else(|_| Err(Error::internal("opening the drive failed")))
 }
 
 /// Makes the mount of the plan, and reports it in `ready`. A mount that is optional may fail.

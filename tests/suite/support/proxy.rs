@@ -37,6 +37,10 @@ struct Shared {
     corrupted: AtomicU64,
     /// The end of a path to which no request gets through.
     cut_path: Mutex<Option<&'static str>>,
+    /// A text, and what takes its place.
+    edit: Mutex<Option<[&'static str; 2]>>,
+    /// All that has passed since the recording began.
+    recorded: Mutex<Option<Vec<u8>>>,
 }
 
 impl Proxy {
@@ -122,6 +126,16 @@ impl Proxy {
     pub fn cut_requests_to(&self, path: Option<&'static str>) {
         *self.shared.cut_path.lock() = path;
     }
+
+    /// Replaces the first text by the second one in both directions, unless it is split between two reads.
+    pub fn edit(&self, edit: Option<[&'static str; 2]>) {
+        *self.shared.edit.lock() = edit;
+    }
+
+    /// Records the traffic from now on. Returns what was recorded since the last call.
+    pub fn record(&self) -> Vec<u8> {
+        self.shared.recorded.lock().replace(Vec::new()).unwrap_or_default()
+    }
 }
 
 impl Shared {
@@ -171,7 +185,11 @@ impl Shared {
                 buffer[len / 2] ^= 1;
                 self.corrupted.fetch_add(1, Ordering::Relaxed);
             }
-            if (&**to).write_all(&buffer[..len]).is_err() {
+            if let Some(recorded) = self.recorded.lock().as_mut() {
+                recorded.extend_from_slice(&buffer[..len]);
+            }
+            let edited = self.edit.lock().map(|edit| replaced(&buffer[..len], edit));
+            if (&**to).write_all(edited.as_deref().unwrap_or(&buffer[..len])).is_err() {
                 break;
             }
         }
@@ -189,6 +207,17 @@ impl Shared {
     }
 }
 
-fn contains(bytes: &[u8], text: &str) -> bool {
+fn replaced(mut bytes: &[u8], [old, new]: [&str; 2]) -> Vec<u8> {
+    let mut edited = Vec::new();
+    while let Some(at) = bytes.windows(old.len()).position(|part| part == old.as_bytes()) {
+        edited.extend_from_slice(&bytes[..at]);
+        edited.extend_from_slice(new.as_bytes());
+        bytes = &bytes[at + old.len()..];
+    }
+    [&edited, bytes].concat()
+}
+
+/// Returns true if `text` occurs in `bytes`.
+pub fn contains(bytes: &[u8], text: &str) -> bool {
     bytes.windows(text.len()).any(|part| part == text.as_bytes())
 }

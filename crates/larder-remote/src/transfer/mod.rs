@@ -9,4 +9,5 @@ mod upload;
 pub use download::{DownloadOptions, DownloadedFile, RemoteFile, download};
 pub use parts::TransferParts;
 pub(crate) use parts::pause;
+pub(crate) use target::part_name;
 pub use upload::{RemoteFolder, upload};

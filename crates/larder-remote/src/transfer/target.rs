@@ -70,7 +70,7 @@ impl Target {
 
 /// Returns the name of the hidden file for the file `name`. If that is long, it contains its hash in its
 /// place, because a name has at most 255 bytes.
-fn part_name(name: &OsStr) -> OsString {
+pub(crate) fn part_name(name: &OsStr) -> OsString {
     let hidden = |name: &[u8]| OsString::from_vec([&b"."[..], name, PART_SUFFIX.as_bytes()].concat());
     let own = hidden(name.as_bytes());
     if own.len() <= NAME_MAX_BYTES {

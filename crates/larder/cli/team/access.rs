@@ -54,6 +54,17 @@ impl<'a> ProjectAccess<'a> {
     }
 }
 
+/// Returns the server of the drive on this machine.
+///
+/// # Errors
+/// `Unavailable` if none runs.
+pub(super) fn running(server: &TeamServer) -> Result<RunningServer> {
+    server.running().ok_or_else(|| {
+        Error::unavailable("no server is running for the drive on this machine")
+            .advise("start one with `larder up --no-mount`, or choose another with --server")
+    })
+}
+
 /// Runs a transfer, and shows its progress.
 pub(super) fn with_progress<T>(transfer: impl FnOnce(TransferParts<'_>) -> T) -> T {
     progress::show_during(|report| transfer(TransferParts { report, tick, jitter }))
@@ -70,10 +81,7 @@ pub(super) struct AppPassword<'a> {
 impl<'a> AppPassword<'a> {
     /// Makes one that opens only `project`.
     fn make(server: &'a TeamServer, project: &str, scopes: Scopes) -> Result<Self> {
-        let running = server.running().ok_or_else(|| {
-            Error::unavailable("no server is running for the drive on this machine")
-                .advise("start one with `larder up --no-mount`, or choose another with --server")
-        })?;
+        let running = running(server)?;
         let new = NewAppPassword {
             name: "larder command".to_owned(),
             scopes,
@@ -86,7 +94,7 @@ impl<'a> AppPassword<'a> {
     }
 
     fn connection(&self) -> Result<ApiClient> {
-        let RunningServer { url, fingerprint } = &self.running;
+        let RunningServer { url, fingerprint, .. } = &self.running;
         ApiClient::new(url, &Credentials::Token(&self.token), trusted(fingerprint.as_deref())?)
     }
 }

@@ -12,6 +12,7 @@ pub mod invite;
 pub mod member;
 pub mod password;
 pub mod project;
+pub mod rooms;
 pub mod schedule;
 pub mod search;
 pub mod share;

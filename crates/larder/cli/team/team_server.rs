@@ -57,6 +57,8 @@ pub struct TeamServer {
 /// The server that runs for the drive on this machine.
 pub struct RunningServer {
     pub url: String,
+    /// The URL under which others reach it, if its operator has said that.
+    pub public_url: Option<String>,
     /// The fingerprint of its certificate, if it uses TLS.
     pub fingerprint: Option<String>,
 }
@@ -100,7 +102,7 @@ enum ServerLocation {
 }
 
 /// Returns a note about a `link` that people elsewhere may not be able to open.
-fn note_on(link: &str) -> Option<&'static str> {
+pub(super) fn note_on(link: &str) -> Option<&'static str> {
     let note = "the link opens on this machine only: for others, the server needs --listen or --public-url";
     let address: http::Uri = link.parse().ok()?;
     if is_this_machine(address.host()?) { Some(note) } else { note_on_name(link) }
@@ -233,9 +235,9 @@ impl TeamServer {
     /// Returns the server that runs for the drive on this machine, if there is one.
     pub fn running(&self) -> Option<RunningServer> {
         let ServerLocation::Here(store) = &self.location else { return None };
-        let StatusAnswer { url, fingerprint, .. } = client::status(store).ok()??;
+        let StatusAnswer { url, public_url, fingerprint, .. } = client::status(store).ok()??;
         let url = url?.strip_suffix("/dav/home/")?.to_owned();
-        Some(RunningServer { url, fingerprint })
+        Some(RunningServer { url, public_url, fingerprint })
     }
 
     /// Puts the URL of the server before the `link` in `created`, if it has none: a server without a public

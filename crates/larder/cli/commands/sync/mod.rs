@@ -3,15 +3,14 @@
 //!
 //! - `pairs` knows which folders were synchronised, and deals with their conflicts.
 //! - `watch` goes on with every change.
-//! - `interruption` lets a run end at a signal.
 
-mod interruption;
 pub mod pairs;
 mod watch;
 
 use crate::cli::context::CliContext;
 use crate::cli::escape;
 use crate::cli::failure::exit_code;
+use crate::cli::interruption;
 use crate::cli::output::{Table, count, size};
 use crate::cli::progress;
 use crate::cli::target;
@@ -26,6 +25,7 @@ use larder_http::bandwidth::limiter::{Limiter, LimiterStop};
 use larder_http::bandwidth::meter::BandwidthMeter;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::{MaxDelete, Options, SyncAction, SyncPlan};
+use larder_protocol::Origin;
 use larder_remote::PeerSocket;
 use larder_remote::{RateLimiter, Unlimited};
 use larder_sync::ChangedFolders;
@@ -149,7 +149,8 @@ impl SyncArgs {
         if self.watch {
             return watch::run(context, &sync, &origin, &pair.local).map(|()| ExitCode::SUCCESS);
         }
-        let was_interrupted = interruption::end_calls(&origin)?;
+        let ended = origin.clone();
+        let was_interrupted = interruption::end_calls(Box::new(move || ended.end()))?;
         let outcome = progress::show_during(|report| sync.run(ChangedFolders::All, report));
         let summary = outcome.map_err(|error| {
             let done = sync.take_interrupted();

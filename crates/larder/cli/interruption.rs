@@ -3,8 +3,6 @@
 use crate::cli::failure::exit_code;
 use crate::daemon::signals::{Signals, Wake};
 use larder_core::{Error, ErrorKind, Result};
-use larder_protocol::Origin;
-use larder_remote::HttpOrigin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,16 +10,15 @@ use std::time::Duration;
 /// The longest time that a run takes to end. A second signal ends it at once.
 const END_WAIT: Duration = Duration::from_secs(5);
 
-/// Ends the calls to the server at a signal, which also ends the run. The result is true from then on.
-pub fn end_calls(origin: &Arc<HttpOrigin>) -> Result<Arc<AtomicBool>> {
+/// Calls `end` at a signal, to end the calls to the server, and so the run. The result is true from then on.
+pub fn end_calls(end: Box<dyn Fn() + Send>) -> Result<Arc<AtomicBool>> {
     let mut signals = Signals::listen()?;
     let was_interrupted = Arc::new(AtomicBool::new(false));
-    let origin = origin.clone();
     let is_over = was_interrupted.clone();
     let wait = move || {
         while signals.wait(Duration::MAX) != Wake::Stop {}
         is_over.store(true, Ordering::Relaxed);
-        origin.end();
+        end();
         while signals.wait(END_WAIT) == Wake::Look {}
         std::process::exit(exit_code(ErrorKind::Unavailable).into());
     };

@@ -1,0 +1,231 @@
+//! The code of a room, and the keys and signatures that come from it. Only the proof may reach the server.
+//! Source: `docs/design/room-keys.md`.
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use larder_core::{Error, Result, Sealer, hex};
+use larder_messages::RoomFile;
+use std::fmt;
+use std::str::FromStr;
+
+/// The English words of BIP 39, one on each line.
+const WORDS: &str = include_str!("words.txt");
+const WORD_COUNT: usize = 2048;
+/// No two words begin with the same letters of this number.
+const DISTINCT_LETTERS: usize = 4;
+/// The longest number of a room, in digits.
+const DIGITS_MAX: usize = 16;
+/// The memory of Argon2id, in KiB, and its passes.
+const MEMORY_KIB: u32 = 19_456;
+const PASSES: u32 = 2;
+
+/// The number of a room and four words, such as `4827-apple-fox-river-stone`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RoomCode {
+    pub(super) room_id: String,
+    /// Joined by `-`.
+    words: String,
+}
+
+impl RoomCode {
+    /// Returns a new code, whose words have 44 random bits.
+    pub(super) fn random(random: fn(&mut [u8])) -> Self {
+        let mut bytes = [0; 10];
+        random(&mut bytes);
+        let number = |at: usize| usize::from(u16::from_le_bytes([bytes[2 * at], bytes[2 * at + 1]]));
+        let words: Vec<&str> = (1..5).filter_map(|at| WORDS.lines().nth(number(at) % WORD_COUNT)).collect();
+        Self { room_id: (1000 + number(0) % 9000).to_string(), words: words.join("-") }
+    }
+
+    /// Returns the link to the room at `server`. `query` is empty, or begins with `?`.
+    pub fn link(&self, server: &str, query: &str) -> String {
+        format!("{server}/rooms/{}{query}#{}", self.room_id, self.words)
+    }
+}
+
+impl FromStr for RoomCode {
+    type Err = Error;
+
+    /// Reads a code as people type it.
+    fn from_str(text: &str) -> Result<Self> {
+        let advice = "a code is a number and four words, such as 4827-apple-fox-river-stone";
+        let text = text.to_ascii_lowercase();
+        let text = text.trim_start_matches(|letter: char| !letter.is_alphanumeric());
+        let (room_id, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+        let typed = rest.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty());
+        let typed: Vec<&str> = typed.collect();
+        if !(1..=DIGITS_MAX).contains(&room_id.len()) || typed.len() != 4 {
+            return Err(Error::invalid("this is not the code of a room").advise(advice));
+        }
+        let mut words = Vec::new();
+        for typed in typed {
+            let is_long = typed.len() >= DISTINCT_LETTERS;
+            let word = WORDS.lines().find(|word| *word == typed || (is_long && word.starts_with(typed)));
+            words.push(word.ok_or_else(|| {
+                Error::invalid(format!("codes do not have the word {typed:?}")).advise("check its spelling")
+            })?);
+        }
+        Ok(Self { room_id: room_id.to_owned(), words: words.join("-") })
+    }
+}
+
+impl fmt::Display for RoomCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.room_id, self.words)
+    }
+}
+
+/// What a participant says about an offer, and signs.
+#[derive(Clone, Copy)]
+pub(super) enum Statement<'a> {
+    /// This is its description.
+    Offer { name: &'a str, size_bytes: u64, chunk_bytes: u32, is_sealed: bool, files: &'a [RoomFile] },
+    /// The server describes it, and sends it from the drive.
+    Drive,
+    /// Its content has this hash.
+    Hash(&'a str),
+    /// It is accepted, with or without seals.
+    Accept { is_sealed: bool },
+    /// It is verified and stored.
+    Receipt,
+}
+
+/// The keys of a room.
+pub(super) struct RoomKeys {
+    /// What the server gets, in hexadecimal digits.
+    pub(super) proof: String,
+    pub(super) sealer: Sealer,
+    signatures: [u8; 32],
+}
+
+impl RoomKeys {
+    /// Derives the keys, which takes some 30 ms.
+    ///
+    /// # Errors
+    /// `Unavailable` if there is too little memory.
+    pub(super) fn new(code: &RoomCode) -> Result<Self> {
+        let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are in their bounds");
+        let salt = format!("larder room {}", code.room_id);
+        let mut key = [0; 32];
+        Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+            .hash_password_into(code.words.as_bytes(), salt.as_bytes(), &mut key)
+            .map_err(|e| Error::unavailable("deriving the key of the room").with_source(e.to_string()))?;
+        Ok(Self {
+            proof: hex::digits(&blake3::derive_key("larder 2026 join a room", &key)),
+            sealer: Sealer::new(&blake3::derive_key("larder 2026 pieces of a room", &key)),
+            signatures: blake3::derive_key("larder 2026 signatures of a room", &key),
+        })
+    }
+
+    /// Returns the signature of a statement about the offer with this id.
+    pub(super) fn sign(&self, offer_id: &str, statement: Statement<'_>) -> String {
+        digest(&self.signatures, offer_id, statement).to_string()
+    }
+
+    /// Returns true if `signature` is that of the statement. The comparison takes constant time.
+    pub(super) fn is_signed(
+        &self,
+        offer_id: &str,
+        statement: Statement<'_>,
+        signature: Option<&str>,
+    ) -> bool {
+        let signature = signature.and_then(|signature| blake3::Hash::from_hex(signature).ok());
+        signature.is_some_and(|signature| signature == digest(&self.signatures, offer_id, statement))
+    }
+}
+
+/// Returns the keyed hash of the fields of a statement.
+pub(super) fn digest(key: &[u8; 32], offer_id: &str, statement: Statement<'_>) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new_keyed(key);
+    let mut add = |fields: &[&str]| {
+        for field in fields {
+            hasher.update(format!("{}:{field},", field.len()).as_bytes());
+        }
+    };
+    let flag = |is_set| if is_set { "1" } else { "0" };
+    match statement {
+        Statement::Offer { name, size_bytes, chunk_bytes, is_sealed, files } => {
+            add(&["offer", offer_id, name, &size_bytes.to_string(), &chunk_bytes.to_string()]);
+            add(&[flag(is_sealed)]);
+            for RoomFile { path, size, modified_ms, executable } in files {
+                let modified = modified_ms.map(|ms| ms.to_string()).unwrap_or_default();
+                add(&[path, &size.to_string(), &modified, flag(*executable)]);
+            }
+        }
+        Statement::Drive => add(&["drive", offer_id]),
+        Statement::Hash(hash) => add(&["hash", offer_id, hash]),
+        Statement::Accept { is_sealed } => add(&["accept", offer_id, flag(is_sealed)]),
+        Statement::Receipt => add(&["receipt", offer_id]),
+    }
+    hasher.finalize()
+}
+
+/// Returns the context for which a piece is sealed.
+pub(super) fn piece_context(offer_id: &str, first_chunk: u64) -> String {
+    format!("{offer_id}/{first_chunk}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_testkit::fuzz_text;
+    use std::collections::HashSet;
+
+    const CODE: &str = "4827-apple-fox-river-stone";
+
+    #[test]
+    fn codes_are_read_as_people_type_them() {
+        for typed in
+            [CODE, " 4827 Apple FOX river  stone\n", "4827appl.fox,rive_ston", "'4827–apple fox river stone'"]
+        {
+            assert_eq!(typed.parse::<RoomCode>().expect(typed).to_string(), CODE);
+        }
+        for wrong in ["", "apple-fox-river-stone", "4827-apple-fox-river", "4827-apple-fox-riv-stone"] {
+            assert!(wrong.parse::<RoomCode>().is_err(), "{wrong}");
+        }
+        let starts: HashSet<&str> =
+            WORDS.lines().map(|word| &word[..word.len().min(DISTINCT_LETTERS)]).collect();
+        assert_eq!((starts.len(), WORDS.lines().count()), (WORD_COUNT, WORD_COUNT));
+        assert_eq!(RoomCode::random(|bytes| bytes.fill(255)).to_string(), "3535-zoo-zoo-zoo-zoo");
+    }
+
+    #[test]
+    fn no_code_panics_and_valid_ones_come_back() {
+        fuzz_text(&[CODE], |text| {
+            let Ok(code) = text.parse::<RoomCode>() else { return };
+            assert!(code.to_string().parse::<RoomCode>().is_ok_and(|again| again == code));
+        });
+    }
+
+    #[test]
+    fn keys_and_signatures_are_those_of_the_design_page() {
+        let page = include_str!("../../../../docs/design/room-keys.md");
+        let keys = RoomKeys::new(&CODE.parse().expect("the code is valid")).expect("there is memory");
+        assert!(page.contains(&format!("proof\n    {}\n", keys.proof)));
+        let file = RoomFile {
+            path: "a/b.sh".into(),
+            size: 5,
+            modified_ms: Some(1_700_000_000_000),
+            executable: true,
+        };
+        let files = &[file, RoomFile { path: "empty/".into(), ..RoomFile::default() }];
+        let offer = |name, is_sealed, files| Statement::Offer {
+            name,
+            size_bytes: 5,
+            chunk_bytes: 65_536,
+            is_sealed,
+            files,
+        };
+        for (end, statement) in [
+            ("5:65536,1:0,", offer("grüße.txt", false, &[])),
+            ("1:0,0:,1:0,", offer("trip", true, files)),
+            ("drive,32:ID,", Statement::Drive),
+            ("HASH,", Statement::Hash(&blake3::hash(b"hello").to_string())),
+            ("accept,32:ID,1:0,", Statement::Accept { is_sealed: false }),
+            ("accept,32:ID,1:1,", Statement::Accept { is_sealed: true }),
+            ("receipt,32:ID,", Statement::Receipt),
+        ] {
+            let signature = keys.sign("0f3c9be1d2a84c57b6e0a1f29d7c8e35", statement);
+            assert!(page.contains(&format!("{end}\n    {signature}\n")), "{end}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Where each file is in the content of a transfer, which is their contents one after the other.
+
+use std::ops::Range;
+
+/// The end of each file in the content, in bytes.
+pub(super) struct Layout(Vec<u64>);
+
+/// The part of a file that is in a range of the content.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Span {
+    /// The number of the file.
+    pub(super) file: usize,
+    /// Where the part begins in the file, in bytes.
+    pub(super) offset: u64,
+    /// Where it is in the range.
+    pub(super) bytes: Range<usize>,
+}
+
+impl Layout {
+    /// Lays out files of these sizes. Returns `None` if their sum overflows.
+    pub(super) fn new(sizes: impl Iterator<Item = u64>) -> Option<Self> {
+        let mut ends: Vec<u64> = Vec::new();
+        for size in sizes {
+            ends.push(size.checked_add(ends.last().copied().unwrap_or(0))?);
+        }
+        Some(Self(ends))
+    }
+
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.start(self.0.len())
+    }
+
+    /// Returns where the file with this number begins.
+    pub(super) fn start(&self, file: usize) -> u64 {
+        self.0[..file].last().copied().unwrap_or(0)
+    }
+
+    /// Returns the parts of which `length` bytes from `start` consist. Empty files have none.
+    pub(super) fn spans(&self, start: u64, length: usize) -> impl Iterator<Item = Span> {
+        let end = start + length as u64;
+        let files = self.0.partition_point(|file_end| *file_end <= start)..self.0.len();
+        let spans = files.take_while(move |file| self.start(*file) < end).map(move |file| {
+            let from = self.start(file).max(start);
+            let bytes = (from - start) as usize..(self.0[file].min(end) - start) as usize;
+            Span { file, offset: from - self.start(file), bytes }
+        });
+        spans.filter(|span| !span.bytes.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_is_cut_at_the_ends_of_files() {
+        let layout = Layout::new([0, 5, 0, 2, 9].into_iter()).expect("the sum is small");
+        let span = |file, offset, bytes| Span { file, offset, bytes };
+        let spans: Vec<Span> = layout.spans(3, 6).collect();
+        assert_eq!(spans, [span(1, 3, 0..2), span(3, 0, 2..4), span(4, 0, 4..6)]);
+        assert_eq!(layout.spans(5, 2).collect::<Vec<_>>(), [span(3, 0, 0..2)]);
+        assert_eq!((layout.size_bytes(), layout.spans(16, 0).count()), (16, 0));
+        assert!(Layout::new([u64::MAX, 1].into_iter()).is_none());
+    }
+}
