@@ -19,6 +19,7 @@ mod throttle;
 mod work_mount;
 mod work_remote;
 mod work_rest;
+mod work_send;
 mod work_sync;
 mod work_tree;
 mod work_upload;
@@ -50,6 +51,9 @@ const TERMS: &str = "\
 | from the server | – | – | a file that was uploaded, over the same mount |
 | rclone bisync | the folder is equal | Basic | larder's WebDAV, defaults |
 | nextcloudcmd | the folder is equal | Basic | larder's API for Nextcloud, defaults |
+| larder --plain | as `larder send`: verified, durable (fsync) | the code | without end-to-end encryption |
+| croc | in the page cache | the code | local relay, `--no-compress`, `--no-local` |
+| wormhole | in the page cache | the code | magic-wormhole with local servers, `--no-listen` |
 | ext4 | durable at fsync | – | a plain folder |
 | rclone mount | in its cache; uploaded later | – | local folder; in rows of a remote mount, \
 larder's WebDAV; `--vfs-cache-mode full` |
@@ -98,6 +102,7 @@ fn measure(options: &Options) -> io::Result<()> {
             "remote" => work_remote::run(options, &mut table),
             "tree" => work_tree::run(options, &mut table),
             "sync" => work_sync::run(options, &mut table),
+            "send" => work_send::run(options, &mut table),
             "memory" => memory::run(options, &mut table),
             "start" => start::run(options, &mut table),
             _ => throttle::run(options, &mut table),

@@ -17,14 +17,15 @@ const LEAST_COUNT: usize = 64;
 const NAMES: usize = 1_000_000;
 
 /// The parts of the bench, in the order of `all`.
-const PARTS: [&str; 10] =
-    ["webdav", "upload", "rest", "mount", "remote", "tree", "sync", "memory", "start", "throttle"];
+const PARTS: [&str; 11] =
+    ["webdav", "upload", "rest", "mount", "remote", "tree", "sync", "send", "memory", "start", "throttle"];
 
 /// The help text.
-pub const USAGE: &str = "larder-bench [all|webdav|upload|rest|mount|remote|tree|sync|memory|start|throttle]…
+pub const USAGE: &str = "\
+larder-bench [all|webdav|upload|rest|mount|remote|tree|sync|send|memory|start|throttle]…
   --rounds N      rounds of the interleaved parts (default 3)
   --size SIZE     size to use in place of 1 GiB, e.g. 64MiB; counts shrink with it (default 1GiB)
-  --only NAME     only this contender, in webdav, mount, tree and sync; may be repeated
+  --only NAME     only this contender, in webdav, mount, tree, sync and send; may be repeated
   --work NAME     only this work: put, get, small, locks, propfind, copy, sequential, files, random,
                   crowd, read, held, line, git, push, fetch, publish, auth, watchers, schedules,
                   pages, changed, unchanged, watched; may be repeated
