@@ -24,52 +24,44 @@ const modes = { plain: 0, keyed: 16, context: 32, material: 64 };
 const blockBytes = 64;
 const chunkBytes = 1024;
 
-const state = new Int32Array(16);
+const rotated = (word: number, bits: number) => (word >>> bits) | (word << (32 - bits));
 
-/** Mixes a block into `chain`, which gets the result. */
+/** Mixes a block into `chain`, which gets the result. Variables are twice as fast as an array. */
+// prettier-ignore
 function compress(chain: Int32Array, block: Int32Array, counter: number, length: number, flags: number) {
-  const s = state;
-  s.set(chain);
-  for (let at = 0; at < 4; at++) s[8 + at] = start[at]!;
-  s[12] = counter;
-  s[13] = Math.floor(counter / 2 ** 32);
-  s[14] = length;
-  s[15] = flags;
-  for (let at = 0; at < order.length; at += 16) {
-    mix(0, 4, 8, 12, block[order[at]!]!, block[order[at + 1]!]!);
-    mix(1, 5, 9, 13, block[order[at + 2]!]!, block[order[at + 3]!]!);
-    mix(2, 6, 10, 14, block[order[at + 4]!]!, block[order[at + 5]!]!);
-    mix(3, 7, 11, 15, block[order[at + 6]!]!, block[order[at + 7]!]!);
-    mix(0, 5, 10, 15, block[order[at + 8]!]!, block[order[at + 9]!]!);
-    mix(1, 6, 11, 12, block[order[at + 10]!]!, block[order[at + 11]!]!);
-    mix(2, 7, 8, 13, block[order[at + 12]!]!, block[order[at + 13]!]!);
-    mix(3, 4, 9, 14, block[order[at + 14]!]!, block[order[at + 15]!]!);
+  let v0 = chain[0]!, v1 = chain[1]!, v2 = chain[2]!, v3 = chain[3]!;
+  let v4 = chain[4]!, v5 = chain[5]!, v6 = chain[6]!, v7 = chain[7]!;
+  let v8 = start[0]! | 0, v9 = start[1]! | 0, v10 = start[2]! | 0, v11 = start[3]! | 0;
+  let v12 = counter | 0, v13 = (counter / 2 ** 32) | 0, v14 = length, v15 = flags, held;
+  for (let at = 0; at < order.length; at += 8) {
+    v0 = (v0 + v4 + block[order[at + 0]!]!) | 0; v12 = rotated(v12 ^ v0, 16);
+    v8 = (v8 + v12) | 0; v4 = rotated(v4 ^ v8, 12);
+    v0 = (v0 + v4 + block[order[at + 1]!]!) | 0; v12 = rotated(v12 ^ v0, 8);
+    v8 = (v8 + v12) | 0; v4 = rotated(v4 ^ v8, 7);
+    v1 = (v1 + v5 + block[order[at + 2]!]!) | 0; v13 = rotated(v13 ^ v1, 16);
+    v9 = (v9 + v13) | 0; v5 = rotated(v5 ^ v9, 12);
+    v1 = (v1 + v5 + block[order[at + 3]!]!) | 0; v13 = rotated(v13 ^ v1, 8);
+    v9 = (v9 + v13) | 0; v5 = rotated(v5 ^ v9, 7);
+    v2 = (v2 + v6 + block[order[at + 4]!]!) | 0; v14 = rotated(v14 ^ v2, 16);
+    v10 = (v10 + v14) | 0; v6 = rotated(v6 ^ v10, 12);
+    v2 = (v2 + v6 + block[order[at + 5]!]!) | 0; v14 = rotated(v14 ^ v2, 8);
+    v10 = (v10 + v14) | 0; v6 = rotated(v6 ^ v10, 7);
+    v3 = (v3 + v7 + block[order[at + 6]!]!) | 0; v15 = rotated(v15 ^ v3, 16);
+    v11 = (v11 + v15) | 0; v7 = rotated(v7 ^ v11, 12);
+    v3 = (v3 + v7 + block[order[at + 7]!]!) | 0; v15 = rotated(v15 ^ v3, 8);
+    v11 = (v11 + v15) | 0; v7 = rotated(v7 ^ v11, 7);
+    // Diagonals become columns, and after their half of the round diagonals again.
+    held = v8; v8 = v10; v10 = held; held = v9; v9 = v11; v11 = held;
+    if (at % 16 === 0) {
+      held = v4; v4 = v5; v5 = v6; v6 = v7; v7 = held;
+      held = v15; v15 = v14; v14 = v13; v13 = v12; v12 = held;
+    } else {
+      held = v7; v7 = v6; v6 = v5; v5 = v4; v4 = held;
+      held = v12; v12 = v13; v13 = v14; v14 = v15; v15 = held;
+    }
   }
-  for (let at = 0; at < 8; at++) chain[at] = s[at]! ^ s[at + 8]!;
-}
-
-function mix(a: number, b: number, c: number, d: number, x: number, y: number) {
-  const s = state;
-  let va = s[a]!;
-  let vb = s[b]!;
-  let vc = s[c]!;
-  let vd = s[d]!;
-  va = (va + vb + x) | 0;
-  vd ^= va;
-  vd = (vd >>> 16) | (vd << 16);
-  vc = (vc + vd) | 0;
-  vb ^= vc;
-  vb = (vb >>> 12) | (vb << 20);
-  va = (va + vb + y) | 0;
-  vd ^= va;
-  vd = (vd >>> 8) | (vd << 24);
-  vc = (vc + vd) | 0;
-  vb ^= vc;
-  vb = (vb >>> 7) | (vb << 25);
-  s[a] = va;
-  s[b] = vb;
-  s[c] = vc;
-  s[d] = vd;
+  chain[0] = v0 ^ v8; chain[1] = v1 ^ v9; chain[2] = v2 ^ v10; chain[3] = v3 ^ v11;
+  chain[4] = v4 ^ v12; chain[5] = v5 ^ v13; chain[6] = v6 ^ v14; chain[7] = v7 ^ v15;
 }
 
 export class Blake3 {
@@ -93,10 +85,12 @@ export class Blake3 {
   }
 
   update(data: Uint8Array): this {
+    const words = new DataView(data.buffer, data.byteOffset, data.length);
     for (let at = 0; at < data.length;) {
       if (this.filled === blockBytes) this.endBlock();
       const taken = Math.min(blockBytes - this.filled, data.length - at);
-      this.bytes.set(data.subarray(at, at + taken), this.filled);
+      if (taken < blockBytes) this.bytes.set(data.subarray(at, at + taken), this.filled);
+      else for (let word = 0; word < 16; word++) this.block[word] = words.getInt32(at + 4 * word, true);
       this.filled += taken;
       at += taken;
     }
