@@ -161,6 +161,15 @@ fn a_mount_is_looked_after_in_a_browser() {
 }
 
 #[test]
+fn browsers_in_one_home_send_files_directly() {
+    let denied = in_own_network("true").is_none().then(|| "this user cannot make network namespaces".into());
+    if let Some(why) = lacking(false, &["nft", "curl"]).or(denied) {
+        return skip(&why);
+    }
+    check("direct");
+}
+
+#[test]
 fn settings_are_changed_in_a_browser() {
     check("settings");
 }

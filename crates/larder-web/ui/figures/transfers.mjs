@@ -1,12 +1,13 @@
 // The rows about contents. No content is sent twice to a server, and none can be compressed.
 
 import { execFile } from "node:child_process";
-import { createCipheriv, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { mkdir, open, readdir, rm, writeFile } from "node:fs/promises";
+import { mkdir, readdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
+import { writeRandom } from "../tests/random.mjs";
 import { nameAt } from "../tests/server.mjs";
 
 const mebibytes = 1024;
@@ -30,14 +31,7 @@ function curl({ server, anna }, path, ...options) {
   );
 }
 
-async function writeLarge(path) {
-  const cipher = createCipheriv("aes-128-ctr", randomBytes(16), randomBytes(16));
-  const zeros = Buffer.alloc(1 << 20);
-  const file = await open(path, "w");
-  for (let at = 0; at < mebibytes; at++) await file.write(cipher.update(zeros));
-  await file.sync();
-  await file.close();
-}
+const writeLarge = (path) => writeRandom(path, mebibytes << 20);
 
 /** Adds a large file with curl, in a new folder, and returns the time. */
 async function putLarge(given, name) {

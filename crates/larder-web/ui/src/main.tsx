@@ -8,3 +8,6 @@ import "./styles/base.css";
 import "./styles/parts.css";
 
 render(() => <App />, document.body);
+
+// Removes the files that rooms have left in the browser's storage.
+if (localStorage.getItem("has-parts")) void import("./rooms/direct/parts");

@@ -7,6 +7,7 @@ import { fileURLToPath } from "node:url";
 import { chromium } from "playwright-core";
 
 const axe = await readFile(fileURLToPath(import.meta.resolve("axe-core/axe.min.js")), "utf8");
+export const chromiumProgram = process.env.CHROMIUM ?? "/usr/bin/chromium";
 export const sizes = { desktop: { width: 1280, height: 800 }, phone: { width: 390, height: 844 } };
 
 /** With JITTER=300, answers come up to 300 ms late, each by chance. That finds races. */
@@ -22,7 +23,7 @@ function addJitter(most) {
 
 export async function startBrowser() {
   const browser = await chromium.launch({
-    executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
+    executablePath: chromiumProgram,
     // A name that is not of this machine: over plain HTTP, browsers leave out features and headers there.
     args: ["--host-resolver-rules=MAP drive.test 127.0.0.1"],
   });
@@ -40,20 +41,25 @@ export async function startBrowser() {
       // Playwright does not promise that its routes get the requests of a page with a service worker.
       if (!hasWorker) await context.addInitScript(() => delete Navigator.prototype.serviceWorker);
       if (jitter) await context.addInitScript(addJitter, jitter);
-      const page = await context.newPage();
-      page.setDefaultTimeout(30_000);
-      page.faults = [];
-      page.on("pageerror", (error) => page.faults.push(String(error.stack)));
-      page.on("console", (message) => message.type() === "error" && page.faults.push(message.text()));
-      page.on("request", (request) => {
-        const to = request.url();
-        if (!to.startsWith(new URL(url).origin) && !/^(blob|data|ws):/.test(to))
-          page.faults.push(`request to ${to}`);
-      });
-      await page.goto(url);
-      return page;
+      return openPage(context, url);
     },
   };
+}
+
+/** Opens a page that notes its faults. */
+export async function openPage(context, url) {
+  const page = await context.newPage();
+  page.setDefaultTimeout(30_000);
+  page.faults = [];
+  page.on("pageerror", (error) => page.faults.push(String(error.stack)));
+  page.on("console", (message) => message.type() === "error" && page.faults.push(message.text()));
+  page.on("request", (request) => {
+    const to = request.url();
+    if (!to.startsWith(new URL(url).origin) && !/^(blob|data|ws):/.test(to))
+      page.faults.push(`request to ${to}`);
+  });
+  await page.goto(url);
+  return page;
 }
 
 /**

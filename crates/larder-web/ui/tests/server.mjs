@@ -16,7 +16,10 @@ export const program = process.env.LARDER_BIN ?? built;
 export const nameAt = (place) => `file-${String(place).padStart(6, "0")}.txt`;
 
 /** Starts a server. `options` are further arguments of `larder up`. */
-export async function startServer(...options) {
+export const startServer = (...options) => startServerAt({ address: "127.0.0.1", enter: [] }, ...options);
+
+/** Does the same on a host of `network.mjs`. With an address that others can reach, the server has HTTPS. */
+export async function startServerAt(host, ...options) {
   const folder = await mkdtemp(join(tmpdir(), "larder-web-"));
   const env = { ...process.env, HOME: folder, XDG_RUNTIME_DIR: folder };
   for (const name of ["XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_CACHE_HOME", "XDG_STATE_HOME"])
@@ -24,12 +27,13 @@ export async function startServer(...options) {
   const own = ["--data", join(folder, "data")];
   let child, ended;
   function start(address) {
-    child = spawn(program, [...own, "up", "--no-mount", "--listen", address, ...options], { env });
+    const [first, ...rest] = [...host.enter, program, ...own];
+    child = spawn(first, [...rest, "up", "--no-mount", "--listen", address, ...options], { env });
     ended = new Promise((resolve) => child.once("exit", resolve));
     return firstLines(child);
   }
-  const said = await start("127.0.0.1:0");
-  const url = said.match(/http:\/\/127\.0\.0\.1:\d+/)[0];
+  const said = await start(`${host.address}:0`);
+  const url = said.match(new RegExp(`https?://${host.address}:\\d+`))[0];
   const password = said.match(/password (\S+)/)[1];
   const server = {
     url,

@@ -12,6 +12,8 @@ import { attempt } from "../parts/messages";
 import { me } from "../session/session";
 import { chooseSource } from "../uploads/add";
 import { words } from "../words";
+import { isArriving } from "./direct/receiver";
+import { isDirect } from "./direct/ways";
 import type { OfferedFile, Transfer } from "./messages";
 import { Parcel } from "./parcel";
 import { Progress, nameOf } from "./progress";
@@ -46,6 +48,8 @@ const texts = words({
     unsigned: "This offer is not signed with the code. The server could have made it up.",
     forged: "This offer was changed on its way. Ask the sender to send it again.",
     relay: "It passes the server, which stores nothing. The server’s operator could read it.",
+    direct: "It goes straight from browser to browser, encrypted. It does not pass the server.",
+    keepOpen: "Keep this page open.",
     drive: "It comes from the server’s drive. The server’s operator could read it.",
     plain: "Without HTTPS, so could others in the network.",
   },
@@ -72,6 +76,8 @@ const texts = words({
     unsigned: "Dieses Angebot ist nicht mit dem Code signiert. Der Server könnte es erfunden haben.",
     forged: "Dieses Angebot wurde unterwegs verändert. Bitte darum, es noch einmal zu senden.",
     relay: "Es geht über den Server, der nichts speichert. Wer ihn betreibt, könnte es lesen.",
+    direct: "Es geht verschlüsselt direkt von Browser zu Browser, nicht über den Server.",
+    keepOpen: "Lass diese Seite offen.",
     drive: "Es kommt vom Laufwerk des Servers. Wer ihn betreibt, könnte es lesen.",
     plain: "Ohne HTTPS könnten das auch andere im Netz.",
   },
@@ -102,6 +108,11 @@ export function OfferCard(props: { id: string }) {
     size(offer().file_size),
     party(),
   ];
+  const readers = () => {
+    const accepted = answers().filter((one) => one.accepted);
+    if (accepted.length > 0 && accepted.every(isDirect)) return texts().direct;
+    return offer().source === "server" ? texts().drive : texts().relay;
+  };
   const withdraw = () => attempt(() => callRoom("DELETE", [offer().transfer_id]));
   return (
     <article class="card offer" aria-label={name()} tabindex="-1">
@@ -125,7 +136,7 @@ export function OfferCard(props: { id: string }) {
       <p class="readers dim small">
         <Icon name="eye" small />
         <span>
-          {offer().source === "server" ? texts().drive : texts().relay} {isSecureContext ? "" : texts().plain}
+          {readers()} {isSecureContext ? "" : texts().plain} {isArriving(offer()) ? texts().keepOpen : ""}
         </span>
       </p>
     </article>

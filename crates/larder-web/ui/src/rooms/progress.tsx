@@ -9,6 +9,7 @@ import { Icon } from "../parts/icon";
 import { attempt } from "../parts/messages";
 import { Face } from "../people/face";
 import { words } from "../words";
+import { isArriving } from "./direct/receiver";
 import type { Transfer } from "./messages";
 import { download, placeOf } from "./receiving";
 import { callRoom, isOver, participant, room } from "./room";
@@ -78,8 +79,9 @@ export function Progress(props: { transfer: Transfer }) {
   const own = () => props.transfer;
   const isReceiver = () => own().receiver_id === room()?.self;
   const place = () => (isReceiver() ? placeOf(own()) : null);
-  const isStopped = () => isReceiver() && !isOver(own()) && own().waiting_for === own().receiver_id;
-  const isChecked = () => !own().verifies || own().verified;
+  const isStopped = () =>
+    isReceiver() && !isOver(own()) && own().waiting_for === own().receiver_id && !isArriving(own());
+  const isChecked = () => (!own().verifies || own().verified) && !isArriving(own());
   const isDone = () => own().status === "completed" && isChecked();
   const isPaused = () => own().status === "paused" && own().waiting_for !== own().receiver_id;
   const isMoving = () => own().status === "active" && own().speed_bytes_per_s > 0;

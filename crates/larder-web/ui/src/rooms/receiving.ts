@@ -1,8 +1,10 @@
 // Accepts offers. The browser then makes an ordinary download, which needs no memory and not even this page;
-// or the server writes the files into a project.
+// or the server writes the files into a project. From a browser nearby, `direct/` fetches the file.
 
 import { base } from "../address";
 import { offerFields } from "./content";
+import { receiveDirectly } from "./direct/receiver";
+import "./direct/sender";
 import type { OfferedFile, Transfer } from "./messages";
 import { callRoom, isOver, onMessage, room, state } from "./room";
 
@@ -28,7 +30,7 @@ export async function inspect(offer: Transfer): Promise<{ files: OfferedFile[]; 
 export async function accept(offer: Transfer, place?: Place) {
   sessionStorage.setItem(`place ${offer.offer_id}`, JSON.stringify(place ?? null));
   const transfer = await answer(offer);
-  if (!place) download(transfer);
+  if (!place && !(await receiveDirectly(transfer))) download(transfer);
 }
 
 /** Returns the folder into which this tab has accepted an offer. */

@@ -9,6 +9,7 @@ import type { Source } from "../uploads/add";
 import { Blake3, hex } from "../uploads/blake3";
 import { words } from "../words";
 import { contentOf, offerFields, withBytes, type Content } from "./content";
+import { mayGoDirect } from "./direct/ways";
 import type { PieceRequest, Transfer } from "./messages";
 import { callRoom, connection, isOver, ofRoom, onMessage, openRoom, room, state } from "./room";
 
@@ -166,7 +167,8 @@ function follow(transfer: Transfer) {
 
 /** A hash is slower than the relay, so it is computed only for a receiver who can compare it. */
 function awaitsHash(transfer: Transfer): boolean {
-  return transfer.verifies && !transfer.file_hash && (!isOver(transfer) || transfer.status === "completed");
+  const compares = transfer.verifies || mayGoDirect(transfer);
+  return compares && !transfer.file_hash && (!isOver(transfer) || transfer.status === "completed");
 }
 
 async function sendHash(id: string, offer: Offer, content: Content) {
@@ -276,7 +278,7 @@ createRoot(() => {
 });
 
 /** Keeps the screen on until the effect ends: a phone stops the page with it. Only pages with HTTPS can. */
-function stayAwake() {
+export function stayAwake() {
   let lock: Promise<WakeLockSentinel | void> | undefined;
   // The browser takes the lock away from a hidden page.
   const request = () => document.hidden || (lock = navigator.wakeLock?.request("screen").catch(() => {}));
