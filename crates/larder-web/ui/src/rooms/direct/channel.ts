@@ -99,7 +99,7 @@ export function serveChannel(content: Content, offer: string, onOpen: () => void
   return { answer, close };
 }
 
-/** Without STUN and TURN, a browser names its addresses in its own network only, and asks nobody else. */
+/** Without STUN and TURN, a browser names its addresses in its own network only, and asks no other server. */
 function newChannel() {
   const connection = new RTCPeerConnection();
   const channel = connection.createDataChannel("file", { negotiated: true, id: 0 });

@@ -3,7 +3,7 @@
 
 import type { Commands } from "./room-worker";
 
-/** A part that nobody has written for so long is removed, in milliseconds. A pause ends after an hour. */
+/** A part that no page has written for so long is removed, in milliseconds. A pause ends after an hour. */
 const staleAfter = 2 * 3600_000;
 /** A page never learns that the browser has copied a part. It gets this time, and the bytes at 20 MB/s. */
 const savedAfter = (size: number) => 120_000 + size / 20_000;

@@ -78,7 +78,7 @@ class Arrival {
   private room = room()!;
   private worker = startWorker();
   private position = 0;
-  /** True if the server has to hear that work goes on which it cannot see. */
+  /** True if a report is due: the server cannot see the bytes of a channel. */
   private hasNews = false;
   private isChecking = false;
 
