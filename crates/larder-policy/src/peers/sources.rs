@@ -14,17 +14,22 @@ use std::time::Duration;
 const SOURCES_MAX: usize = 64;
 /// The time for a chunk that a neighbour is assumed to take until it is measured: 50 MB/s.
 const NEIGHBOUR_PACE: Duration = Duration::from_millis(5);
-/// The same for the server: 2.5 MB/s. It is measured only when no neighbour is as fast.
+/// The same for the server: 2.5 MB/s.
 const SERVER_PACE: Duration = Duration::from_millis(100);
+/// The server is tried with one chunk after this many have come from neighbours below their assumed speed.
+const SERVER_TRIAL_AFTER: u32 = 256;
 /// The number of chunks over which the pace is averaged. Their sizes differ by a factor of 16.
 const SAMPLES_MAX: u32 = 8;
 /// A part has as many chunks as its source delivers in this time, and one at least.
 const PART_TIME: Duration = Duration::from_millis(250);
-/// The most chunks in a part of a source that is not measured.
+/// The most chunks in a part of a source that is not measured, and in one that the server takes from
+/// neighbours: it has no time limit, and short chunks make a slow line seem fast.
 const TRIAL_CHUNKS: usize = 4;
 /// A neighbour loses its part after [`GRACE`] and this many times the expected time.
 const LATE_FACTOR: u32 = 4;
 const GRACE: Duration = Duration::from_secs(1);
+/// The most time for a part. A neighbour that sends nothing for this long has failed.
+const LIMIT_MAX: Duration = Duration::from_secs(30);
 /// An idle source is measured again after [`VALID`] and this many times its pace. So trials of a slow one
 /// take a twentieth of the time of one call.
 const TRIAL_FACTOR: u32 = 20;
@@ -74,13 +79,25 @@ pub struct WantedChunks {
     offers: Vec<(SourceId, Vec<bool>)>,
     /// The time at which the present part began, or its last chunk arrived.
     moved_at: Tick,
+    is_focused: bool,
 }
 
 impl WantedChunks {
     /// Wants this many chunks, all of which the server may have.
     pub fn new(count: usize) -> Self {
         let offers = vec![(SourceId::SERVER, vec![true; count])];
-        Self { is_missing: vec![true; count], offers, moved_at: Tick(0) }
+        Self { is_missing: vec![true; count], offers, moved_at: Tick(0), is_focused: false }
+    }
+
+    /// Wants chunks from devices alone, for a server.
+    pub fn without_server(count: usize) -> Self {
+        Self { offers: vec![(SourceId::SERVER, vec![false; count])], ..Self::new(count) }
+    }
+
+    /// Wants chunks in a focused sync. A part then has all chunks for which its neighbour is the best source.
+    /// Those for which the server is get no part.
+    pub fn focused(count: usize) -> Self {
+        Self { is_focused: true, ..Self::new(count) }
     }
 
     /// Adds a neighbour, with the indexes of the chunks that it may have. Among equals, the first is asked.
@@ -100,7 +117,11 @@ impl WantedChunks {
 /// A call repeats three steps: [`Sources::next_part`], [`Sources::arrived`] for each verified chunk, and
 /// always [`Sources::ended`]. Chunks of a later part can lie before those of an earlier one.
 #[derive(Default)]
-pub struct Sources(Vec<Source>);
+pub struct Sources {
+    known: Vec<Source>,
+    /// Chunks from neighbours below their assumed speed, since the server was last asked.
+    slow_chunks: u32,
+}
 
 struct Source {
     id: SourceId,
@@ -126,11 +147,13 @@ impl Source {
     }
 
     /// Returns the place in the order in which sources are asked, or `None` if it is left out.
-    fn rank(&self, now: Tick) -> Option<Duration> {
-        match (self.id == SourceId::SERVER, now < self.rests_until) {
+    fn rank(&self, now: Tick, tries_server: bool) -> Option<Duration> {
+        let is_server = self.id == SourceId::SERVER;
+        let is_tried = self.samples == 0 && self.parts == 0 && (tries_server || !is_server);
+        match (is_server, now < self.rests_until) {
             (true, true) => Some(Duration::MAX),
             (false, true) => None,
-            (false, false) if self.samples == 0 && self.parts == 0 => Some(Duration::ZERO),
+            (_, false) if is_tried => Some(Duration::ZERO),
             (_, false) => Some(self.cost(now)),
         }
     }
@@ -140,24 +163,34 @@ impl Sources {
     /// Returns the next request of a call. It has the first missing chunk that a source may have. Returns
     /// `None` if all have arrived, or were asked of the server and of each neighbour that may have them.
     pub fn next_part(&mut self, now: Tick, wanted: &mut WantedChunks) -> Option<SourcePart> {
-        let ranks: Vec<_> = wanted.offers.iter().map(|(id, _)| self.source(now, *id).rank(now)).collect();
+        // A call for few chunks may be that of a waiting program.
+        let is_bulk = wanted.is_missing.len() > TRIAL_CHUNKS && !wanted.is_focused;
+        let tries_server = is_bulk && self.slow_chunks >= SERVER_TRIAL_AFTER;
+        let ranks = wanted.offers.iter().map(|(id, _)| self.source(now, *id).rank(now, tries_server));
+        let ranks: Vec<Option<Duration>> = ranks.collect();
         let offers = &wanted.offers;
         let candidates = |at| {
             let ranked = ranks.iter().enumerate().filter_map(|(offer, rank)| Some(((*rank)?, offer)));
             ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].1[at])
         };
         let missing = (0..wanted.is_missing.len()).filter(|at| wanted.is_missing[*at]);
-        let mut best = missing.filter_map(|at| Some((at, candidates(at).min()?.1))).peekable();
+        let best = missing.filter_map(|at| Some((at, candidates(at).min()?.1)));
+        let mut best = best.filter(|(_, offer)| !wanted.is_focused || offer + 1 < offers.len()).peekable();
         let chosen = best.peek()?.1;
+        let is_server = offers[chosen].0 == SourceId::SERVER;
+        self.slow_chunks *= u32::from(!is_server);
         let source = self.source(now, offers[chosen].0);
-        let is_server = source.id == SourceId::SERVER;
         let cost = source.cost(now);
         let room = (PART_TIME.as_nanos() / cost.as_nanos().max(1)).max(1) as usize;
-        let room = if source.samples == 0 { room.min(TRIAL_CHUNKS) } else { room };
+        let room = match (is_server, source.samples) {
+            (true, 0) => 1,
+            (true, _) | (false, 0) => room.min(TRIAL_CHUNKS),
+            (false, _) => room,
+        };
         let mut chunks = Vec::new();
         for (at, _) in best.filter(|(_, offer)| *offer == chosen) {
             // What only the server has is not worth another round trip to it.
-            if chunks.len() < room || (is_server && candidates(at).count() == 1) {
+            if chunks.len() < room || wanted.is_focused || (is_server && candidates(at).count() == 1) {
                 chunks.push(at);
             }
         }
@@ -167,7 +200,7 @@ impl Sources {
         source.parts += 1;
         wanted.moved_at = now;
         let limit = GRACE.saturating_add(cost.saturating_mul(LATE_FACTOR * chunks.len() as u32));
-        Some(SourcePart { source: source.id, chunks, limit: (!is_server).then_some(limit) })
+        Some(SourcePart { source: source.id, chunks, limit: (!is_server).then_some(limit.min(LIMIT_MAX)) })
     }
 
     /// Records that a chunk of `part` has arrived with the right bytes. `at` is its index in the call.
@@ -175,11 +208,15 @@ impl Sources {
         wanted.is_missing[at] = false;
         wanted.moved_at = now;
         let source = self.source(now, part.source);
-        // The assumed pace counts as one chunk, because the first one includes a handshake.
-        source.samples = (source.samples + 1).min(SAMPLES_MAX - 1);
-        source.pace = (source.pace * source.samples + now.since(source.since)) / (source.samples + 1);
+        let is_neighbour = part.source != SourceId::SERVER;
+        // The assumed pace of a neighbour counts as one chunk, because its first one includes a handshake.
+        let weight = (source.samples + u32::from(is_neighbour)).min(SAMPLES_MAX - 1);
+        source.pace = (source.pace * weight + now.since(source.since)) / (weight + 1);
+        source.samples = (source.samples + 1).min(SAMPLES_MAX);
         source.since = now;
         source.failures = 0;
+        let is_slow = is_neighbour && source.pace > NEIGHBOUR_PACE;
+        self.slow_chunks = self.slow_chunks.saturating_add(u32::from(is_slow));
     }
 
     /// Records the end of the request for `part`.
@@ -197,11 +234,11 @@ impl Sources {
         }
         match end {
             // It may be asked again, with more time, if all others are even slower.
-            PartEnd::Abandoned => return,
+            PartEnd::Abandoned if silence < LIMIT_MAX || part.limit.is_none() => return,
             PartEnd::Answered => {}
             // Its other parts fail for the same reason.
             PartEnd::Failed if now < source.rests_until => {}
-            PartEnd::Failed => {
+            PartEnd::Failed | PartEnd::Abandoned => {
                 source.rests_until = now.after((REST * (1 << source.failures.min(8))).min(REST_MAX));
                 source.failures = source.failures.saturating_add(1);
             }
@@ -214,22 +251,30 @@ impl Sources {
 
     /// Returns true if a source has failed or lied, and is left out for now.
     pub fn is_resting(&self, now: Tick, id: SourceId) -> bool {
-        self.0.iter().any(|source| source.id == id && now < source.rests_until)
+        self.known.iter().any(|source| source.id == id && now < source.rests_until)
     }
 
     /// Returns what is known of a source, without a measurement that is out of date.
     fn source(&mut self, now: Tick, id: SourceId) -> &mut Source {
         let pace = if id == SourceId::SERVER { SERVER_PACE } else { NEIGHBOUR_PACE };
-        let at = self.0.iter().position(|source| source.id == id).unwrap_or_else(|| {
-            let idle = self.0.iter().enumerate().filter(|(_, source)| source.parts == 0);
+        let at = self.known.iter().position(|source| source.id == id).unwrap_or_else(|| {
+            let idle = self.known.iter().enumerate().filter(|(_, source)| source.parts == 0);
             let oldest = idle.min_by_key(|(_, source)| source.since.max(source.rests_until));
-            if let Some((oldest, _)) = oldest.filter(|_| self.0.len() >= SOURCES_MAX) {
-                self.0.swap_remove(oldest);
+            if let Some((oldest, _)) = oldest.filter(|_| self.known.len() >= SOURCES_MAX) {
+                self.known.swap_remove(oldest);
             }
-            self.0.push(Source { id, pace, samples: 0, parts: 0, since: now, failures: 0, rests_until: now });
-            self.0.len() - 1
+            self.known.push(Source {
+                id,
+                pace,
+                samples: 0,
+                parts: 0,
+                since: now,
+                failures: 0,
+                rests_until: now,
+            });
+            self.known.len() - 1
         });
-        let source = &mut self.0[at];
+        let source = &mut self.known[at];
         if source.parts == 0 && now.since(source.since) > VALID + source.pace * TRIAL_FACTOR {
             source.pace = pace;
             source.samples = 0;

@@ -1,7 +1,7 @@
 //! The figures of summaries, as the plan that older clients follow has them.
 
 use larder_core::ChunkId;
-use larder_policy::peers::Summary;
+use larder_policy::peers::{FocusRound, Summary};
 use larder_testkit::{Random, fuzz};
 
 fn ids(random: &mut Random, count: usize) -> Vec<ChunkId> {
@@ -63,6 +63,21 @@ fn few_chunks_are_claimed_and_others_with_each_salt() {
     assert!((400..900).contains(&claimed.len()), "{} of 20,000", claimed.len());
     let again = claimed.iter().filter(|id| second.may_have(id)).count();
     assert!(again * 8 < claimed.len(), "{again} of {}", claimed.len());
+}
+
+#[test]
+fn two_rounds_show_all_of_the_last_percent_of_a_gibibyte() {
+    let random = &mut Random::seeded();
+    let all = ids(random, 4096);
+    for mut missing in all.chunks(41).take(20).map(<[_]>::to_vec) {
+        for _ in 0..2 {
+            let round = FocusRound::new(&all, &missing, &mut || u128::from(random.next()).to_le_bytes());
+            assert_eq!(round.summary.to_bytes().len(), 16 + 64 * 64);
+            assert_eq!(all.iter().filter(|id| !round.summary.may_have(id)).count(), round.count);
+            missing.retain(|id| round.summary.may_have(id));
+        }
+        assert_eq!(missing, []);
+    }
 }
 
 #[test]
