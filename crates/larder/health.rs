@@ -76,7 +76,14 @@ impl Health {
         let OpenDrive { drive, store, .. } = &*self.opened;
         let available_bytes = drive.quota().free_bytes()?;
         let record = drive.catalog().record(RawTable::Settings, LAST_SCRUB)?;
-        let scrub: Option<ScrubSummary> = record.and_then(|record| serde_json::from_slice(&record).ok());
+        let mut scrub: Option<ScrubSummary> = record.and_then(|record| serde_json::from_slice(&record).ok());
+        if let Some(scrub) = &mut scrub
+            && !store.has_quarantined()?
+        {
+            // Devices or users have stored the damaged chunks again since.
+            scrub.damaged_files = 0;
+            scrub.damaged.clear();
+        }
         let certificate = self.tls.as_ref().and_then(|tls| tls.validity());
         let now = drive.now();
         // Some authorities sign for a few days only.

@@ -16,7 +16,7 @@ mod server {
     mod hostile_http;
     mod hostile_member;
     mod litmus;
-    mod maintenance;
+    pub mod maintenance;
     pub mod nextcloud;
     pub mod old_data;
     mod packaging;
@@ -68,6 +68,8 @@ mod devices {
     mod deaths;
     mod faults;
     mod fetching;
+    mod focused;
+    mod healing;
     mod indexers;
     mod lost_cache;
     mod on_demand;

@@ -189,7 +189,8 @@ impl Walk<'_> {
     /// Returns the extents in a page; none if it is damaged or missing.
     fn page(&mut self, id: &ChunkId) -> Result<Vec<Extent>> {
         let mut page = Vec::new();
-        match self.drive.chunks().get(id).and_then(|body| manifest::decode(&body, &mut page)) {
+        let body = self.drive.chunks().get(id).or_else(|error| self.drive.held().heal(id).ok_or(error));
+        match body.and_then(|body| manifest::decode(&body, &mut page)) {
             Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound) => {
                 self.damage = self.damage.take().or(Some(error));
                 Ok(Vec::new())

@@ -49,7 +49,7 @@ pub use drive::content::Contents;
 pub use drive::copy::{Copier, CopyDepth};
 pub use drive::favourites::Favourites;
 pub use drive::hashes::{Hashes, store_hash};
-pub use drive::held::{HeldContents, HeldStates};
+pub use drive::held::{FindCopy, HeldContents, HeldStates};
 pub use drive::purge::{Purged, Retention};
 pub use drive::quota::{NO_QUOTA, Quota, QuotaExcess, SeenBy, SharedQuota, UploadSpace, Usage};
 pub use drive::read::FileReader;

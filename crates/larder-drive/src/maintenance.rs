@@ -4,13 +4,13 @@
 //! run in between.
 
 use crate::{Drive, Purged, Usage};
-use larder_core::{ChunkId, DrivePath, NodeId, ProjectNumber, Result, name};
+use larder_core::{ChunkId, DrivePath, NodeId, ProjectNumber, Result, name, stop};
 use larder_policy::Rate;
 use larder_store::catalog::{Catalog, Counts};
 use larder_store::log::{self, LogStore};
-use larder_store::{KvCatalog, ProjectStore, Projects};
+use larder_store::{ChunkStore, KvCatalog, ProjectStore, Projects};
 use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,6 +63,8 @@ pub struct DamagedFile {
 pub struct ScrubReport {
     /// The result of the store.
     pub found: log::ScrubStats,
+    /// Number of damaged chunks that devices have replaced. They are not counted elsewhere.
+    pub healed_chunks: usize,
     /// Number of damaged chunks.
     pub damaged_chunks: usize,
     /// The files that use them.
@@ -195,25 +197,55 @@ impl Maintenance {
         self.store.leases().shortage().wait()
     }
 
-    /// Verifies every stored byte against its hash, at most at `rate`.
+    /// Verifies every stored byte against its hash, at most at `rate`. Calls `heal` for each damaged chunk,
+    /// with each project that uses it, until it is stored again.
     ///
     /// # Errors
     /// Errors of the index. Damage is part of the result, not an error.
-    pub fn scrub(&self, rate: Option<Rate>, progress: &dyn Fn(TaskProgress)) -> Result<ScrubReport> {
+    pub fn scrub(
+        &self,
+        rate: Option<Rate>,
+        progress: &dyn Fn(TaskProgress),
+        heal: &dyn Fn(ProjectNumber, &ChunkId),
+    ) -> Result<ScrubReport> {
         let mut pacer = self.pacer("Scrubbing", rate, progress)?;
-        let found = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
+        let mut found = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
+        let mut nodes = self.referring(&found.damaged)?;
+        for project in nodes.iter().map(|(project, _)| *project).collect::<BTreeSet<_>>() {
+            for id in self.store.missing(&found.damaged)? {
+                stop::check()?;
+                // Devices must not learn the hashes of other projects.
+                if self.projects.possesses(project, &id)? {
+                    heal(project, &id);
+                }
+            }
+        }
+        let damaged = self.store.missing(&found.damaged)?;
+        let healed_chunks = found.damaged.len() - damaged.len();
+        found.damaged = damaged;
+        if healed_chunks > 0 {
+            if found.damaged.is_empty() && found.missing_segments.is_some() {
+                // Only a scrub without damage gives up the missing segments.
+                found = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
+            }
+            nodes = self.referring(&found.damaged)?;
+        }
         let _guard = self.lock.acquire();
         let recounted = self.recount()?;
-        let damaged: HashSet<ChunkId> = found.damaged.iter().copied().collect();
-        let nodes = if damaged.is_empty() {
-            Vec::new()
-        } else {
-            self.catalog.referring(&*self.store, |id| damaged.contains(id))?
-        };
-        let damaged_chunks = damaged.len();
+        let damaged_chunks = found.damaged.len();
         let file = |(project, id)| DamagedFile { project, path: self.shown_path(project, id) };
         let damaged = nodes.into_iter().map(file).collect();
-        Ok(ScrubReport { found, damaged_chunks, damaged, recounted })
+        Ok(ScrubReport { found, healed_chunks, damaged_chunks, damaged, recounted })
+    }
+
+    /// Returns the nodes that use any of these chunks.
+    fn referring(&self, ids: &[ChunkId]) -> Result<Vec<(ProjectNumber, NodeId)>> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let _guard = self.lock.acquire();
+        let ids: HashSet<&ChunkId> = ids.iter().collect();
+        self.catalog.referring(&*self.store, |id| ids.contains(id))
     }
 
     /// Returns the path of a node, which may be deleted.

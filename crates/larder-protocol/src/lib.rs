@@ -21,6 +21,7 @@ mod node;
 mod origin;
 mod peers;
 mod rules;
+mod slices;
 mod step;
 mod text;
 
@@ -48,5 +49,6 @@ pub use peers::{
     is_one_network,
 };
 pub use rules::RulesRecord;
+pub use slices::{SealedFile, SliceAnswer, SliceRequest, WantedSlices};
 pub use step::{WireLocation, WireOver, WireRemoval, WireStep};
 pub use text::{bytes_of, cursor_of, cursor_text, name_of, number, text_of};

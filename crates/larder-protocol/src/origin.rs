@@ -2,7 +2,7 @@
 //!
 //! Calls block, and each has a timeout. Everything that a server sends is validated before it is used.
 
-use crate::{Cancel, FileChunk, HeldFile, RulesRecord, SendingPause};
+use crate::{Cancel, FileChunk, HeldFile, RulesRecord, SendingPause, WantedSlices};
 use bytes::Bytes;
 use larder_core::{
     ChunkId, Cursor, DrivePath, Error, KeepHeld, Name, NodeId, NodeWithXattrs, OutboxEntry, Result,
@@ -137,7 +137,27 @@ pub trait Origin: Send + Sync {
         arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
     ) -> Result<()>;
 
-    /// Does the same for chunks of several files, in one request. `arrived` also gets `None` for a chunk that
+    /// Returns true if other devices in this network are known, so that [`Origin::slices`] may get any.
+    /// Never waits.
+    fn has_neighbours(&self) -> bool {
+        false
+    }
+
+    /// Fetches the missing slices of a file from neighbours, as far as they have them. Calls `arrived` once
+    /// for each, in any order, with its index among the missing ones and its body.
+    ///
+    /// # Errors
+    /// Errors from `arrived`, which end the call; `Unavailable` if it was cancelled.
+    fn slices(
+        &self,
+        _wanted: &WantedSlices<'_>,
+        _arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+    ) -> Result<()> {
+        Ok(())
+    }
+
+    /// Does the same as [`Origin::chunks`] for chunks of several files, in one request.
+    /// `arrived` also gets `None` for a chunk that
     /// only [`Origin::chunks`] returns, because the server has to fetch it from a device.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use larder_core::{
 };
 use larder_protocol::{
     Cancel, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteProject, RulesRecord,
-    SendingPause, WaitOutcome,
+    SendingPause, WaitOutcome, WantedSlices,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -120,6 +120,18 @@ impl Origin for CountedOrigin {
         arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
     ) -> Result<()> {
         self.count(Call::Chunks, |origin| origin.file_chunks(wanted, arrived))
+    }
+
+    fn has_neighbours(&self) -> bool {
+        self.origin.has_neighbours()
+    }
+
+    fn slices(
+        &self,
+        wanted: &WantedSlices<'_>,
+        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+    ) -> Result<()> {
+        self.origin.slices(wanted, arrived)
     }
 
     fn held_by(&self, path: &DrivePath) -> Vec<String> {

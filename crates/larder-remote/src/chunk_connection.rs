@@ -17,8 +17,8 @@ use http::response::Parts;
 use http::{HeaderValue, StatusCode, Uri, Version, header};
 use hyper_rustls::MaybeHttpsStream;
 use hyper_util::rt::TokioIo;
-use larder_core::{ChunkId, Error, NodeId, Result};
-use larder_protocol::{ABSENT_CHUNK, CHUNK_ID_BYTES, CHUNK_MAX_BYTES, Cancel};
+use larder_core::{ChunkId, Error, NodeId, Result, Sealer};
+use larder_protocol::{ABSENT_CHUNK, CHUNK_MAX_BYTES, Cancel};
 use parking_lot::Mutex;
 use std::io;
 use std::time::Duration;
@@ -55,6 +55,8 @@ pub(crate) struct ChunkFetch<'a> {
     pub(crate) ids: &'a [ChunkId],
     /// Ends the call, and shows whether an application waits for it.
     pub(crate) cancel: &'a Cancel,
+    /// In a focused sync, the body that is sent instead of `ids`, and the number of frames in the response.
+    pub(crate) slices: Option<(&'a [u8], usize)>,
     /// The time that a peer has, and the signal that it has lost access; `None` for the server.
     pub(crate) peer_limit: Option<(Duration, &'a Cancel)>,
 }
@@ -176,7 +178,9 @@ impl ApiClient {
     ) -> Result<Answer<'_>> {
         let authorization = self.peer.authorization();
         let uri = self.uri(path)?;
-        let request = self.request(&uri, &authorization, wanted.ids)?;
+        let ids: Vec<u8> = wanted.ids.iter().flat_map(|id| id.0).collect();
+        let (body, frames) = wanted.slices.unwrap_or((&ids, wanted.ids.len()));
+        let request = self.request(&uri, &authorization, body)?;
         self.paid(Flow::Up, wanted).pay(request.len()).await;
         let (socket, head) = self.answer(kept, &uri, &request).await?;
         let body = Body::new(&head, socket).map_err(|e| self.peer.unreachable(e))?;
@@ -189,10 +193,12 @@ impl ApiClient {
             return Err(self.peer.refusal(&head, problem.as_deref(), &authorization));
         }
         self.note_received();
-        for at in 0..wanted.ids.len() {
+        for at in 0..frames {
             let length = answer.take(4).await?;
             let length = u32::from_le_bytes(length[..].try_into().expect("four bytes were taken"));
-            if length != ABSENT_CHUNK && length as usize > CHUNK_MAX_BYTES {
+            if length != ABSENT_CHUNK
+                && length as usize > CHUNK_MAX_BYTES + wanted.slices.map_or(0, |_| Sealer::ADDED_BYTES)
+            {
                 return Err(self.peer.invalid_response("a chunk that is too long"));
             }
             let chunk = if length == ABSENT_CHUNK { None } else { Some(answer.take(length as usize).await?) };
@@ -210,18 +216,18 @@ impl ApiClient {
     }
 
     /// Returns a request for chunks. Source: RFC 9112 § 3.
-    fn request(&self, uri: &Uri, authorization: &str, ids: &[ChunkId]) -> Result<Vec<u8>> {
+    fn request(&self, uri: &Uri, authorization: &str, body: &[u8]) -> Result<Vec<u8>> {
         let host = uri.authority().map_or("", |authority| authority.as_str());
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         // A token with a line break would add headers.
         HeaderValue::try_from(authorization).map_err(|e| self.peer.invalid_address(e.into()))?;
-        let length = ids.len() * CHUNK_ID_BYTES;
+        let length = body.len();
         let mut request = format!(
             "POST {target} HTTP/1.1\r\nHost: {host}\r\nAuthorization: {authorization}\r\n\
              Content-Type: {BINARY}\r\nContent-Length: {length}\r\n\r\n"
         )
         .into_bytes();
-        ids.iter().for_each(|id| request.extend_from_slice(&id.0));
+        request.extend_from_slice(body);
         Ok(request)
     }
 

@@ -4,7 +4,7 @@ use crate::chunk_connection::{ChunkConnections, ChunkFetch};
 use crate::connection::ApiClient;
 use crate::known_holders::KnownHolders;
 use crate::news_stream::NewsStream;
-use crate::peers::{PeerFetch, Peers};
+use crate::peers::{FocusedSync, PeerFetch, Peers};
 use bytes::Bytes;
 use http::Method;
 use larder_core::{
@@ -15,8 +15,8 @@ use larder_messages::{DeviceOrders, DeviceReport};
 use larder_policy::NetworkMode;
 use larder_protocol::{
     Cancel, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteChange, RemoteProject,
-    RulesRecord, SendingPause, WaitOutcome, WireChange, WireChanges, WireEntry, WireFound, WirePage,
-    WireProject, WireRulesUpdate, WireSpace, cursor_of, cursor_text, name_of, number, text_of,
+    RulesRecord, SendingPause, WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry, WireFound,
+    WirePage, WireProject, WireRulesUpdate, WireSpace, cursor_of, cursor_text, name_of, number, text_of,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -164,9 +164,24 @@ impl Origin for HttpOrigin {
         arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
     ) -> Result<()> {
         let path = self.path(&format!("/nodes/{of}/chunks"));
-        let wanted = ChunkFetch { of, ids, cancel, peer_limit: None };
+        let wanted = ChunkFetch { of, ids, cancel, slices: None, peer_limit: None };
         let Self { peers, connection: server, chunk_connections: connections, .. } = self;
         PeerFetch { peers, server, connections, path: &path, wanted }.run(arrived)
+    }
+
+    fn has_neighbours(&self) -> bool {
+        self.peers.is_any_giving()
+    }
+
+    fn slices(
+        &self,
+        slices: &WantedSlices<'_>,
+        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+    ) -> Result<()> {
+        let WantedSlices { of, missing: ids, cancel, .. } = *slices;
+        let wanted = ChunkFetch { of, ids, cancel, slices: None, peer_limit: None };
+        let Self { peers, connection: server, chunk_connections: connections, .. } = self;
+        FocusedSync::new(PeerFetch { peers, server, connections, path: "", wanted }, slices).run(arrived)
     }
 
     fn file_chunks(

@@ -82,6 +82,15 @@ pub trait ChunkStore: Send + Sync {
         chunks.iter().try_for_each(|(id, body)| self.put(lease, id, body).map(drop))
     }
 
+    /// Does the same as [`ChunkStore::put`] for a chunk that could not be read: `body` also replaces a
+    /// damaged one.
+    ///
+    /// # Errors
+    /// Same as [`ChunkStore::put`].
+    fn repair(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
+        self.put(lease, id, body).map(drop)
+    }
+
     /// Returns the ids that the store does not have, in the order of `ids`.
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>>;
 

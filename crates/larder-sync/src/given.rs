@@ -14,7 +14,7 @@ use larder_drive::Drive;
 use larder_drive::maintenance::Maintenance;
 use larder_policy::NetworkMode;
 use larder_policy::peers::Summary;
-use larder_protocol::{SendingPause, file_mark};
+use larder_protocol::{SealedFile, SendingPause, SliceRequest, file_mark};
 use larder_store::log::LogStore;
 use larder_store::{ChunkStore, KvCatalog};
 use parking_lot::Mutex;
@@ -84,6 +84,15 @@ impl GivenChunks {
             (_, Some(find)) => find(file, id, into),
             (_, None) => {}
         }
+    }
+
+    /// Returns the slices that a peer lacks, and what seals them. Returns `None` for a content that this
+    /// device does not have, or has not sent.
+    pub fn slices(&self, request: &SliceRequest<'_>) -> Option<(SealedFile, Vec<ChunkId>)> {
+        let found = self.drive.fetching()?.slices_for(request)?;
+        // Afterwards: the file may be changed meanwhile.
+        let queued = MirrorStore::new(self.catalog.clone()).queued_times(request.of, None).ok()?;
+        (queued == 0).then_some(found)
     }
 
     /// Returns the encoded [`Summary`] of the last list. It changes only with the chunks.

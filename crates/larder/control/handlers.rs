@@ -154,7 +154,7 @@ impl Operator {
             }
             StoreRequest::Scrub { rate } => {
                 let rate = store::scrub_rate(rate.as_deref())?;
-                let found = jobs.scrub(rate, progress)?;
+                let found = self.opened.scrub(rate, progress)?;
                 // The answer is needed most if the disk is too full or too damaged for a commit.
                 if self.opened.sync().is_none()
                     && let Err(error) = health::record_scrub(self.drive(), &found)

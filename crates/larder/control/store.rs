@@ -47,6 +47,8 @@ pub struct ScrubAnswer {
     pub chunks: u64,
     /// Bytes that were read.
     pub checked_bytes: u64,
+    /// Damaged chunks that devices have replaced.
+    pub healed_chunks: usize,
     pub damaged_chunks: usize,
     /// Chunks that could not be checked because of a problem of this machine.
     pub unreadable_chunks: u64,
@@ -130,7 +132,7 @@ impl From<GcReport> for GcAnswer {
 impl ScrubAnswer {
     /// Creates the answer of a scrub of `opened`.
     pub fn new(opened: &OpenDrive, scrubbed: ScrubReport) -> Self {
-        let ScrubReport { found, damaged_chunks, damaged, recounted } = scrubbed;
+        let ScrubReport { found, healed_chunks, damaged_chunks, damaged, recounted } = scrubbed;
         let mut names = BTreeMap::new();
         let path = |DamagedFile { project, path }| {
             if project == ProjectNumber::HOME {
@@ -143,6 +145,7 @@ impl ScrubAnswer {
         Self {
             chunks: found.chunks,
             checked_bytes: found.bytes,
+            healed_chunks,
             damaged_chunks,
             unreadable_chunks: found.unreadable,
             damaged_records: found.damaged_records,

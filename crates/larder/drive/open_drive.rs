@@ -10,8 +10,9 @@ use crate::drive::mounts::parse_options;
 use crate::remote::address::RemoteAddress;
 use crate::remote::session::{MirrorParts, MirrorSettings, RemoteSession};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, hex};
-use larder_drive::maintenance::{GcReport, Maintenance, TaskProgress};
+use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, TaskProgress};
 use larder_drive::{Clock, Drive, DriveParts, DriveSettings};
+use larder_policy::Rate;
 use larder_store::catalog::HeldContent;
 use larder_store::log::{self, LogStore};
 use larder_store::{Capacity, CapacityStore, KvCatalog, ProjectStore, Projects};
@@ -192,6 +193,14 @@ impl OpenDrive {
         let mut collected = self.maintenance.collect(accept_clock, progress)?;
         collected.purged.count += purged;
         Ok(collected)
+    }
+
+    /// Verifies all stored data, as [`Maintenance::scrub`] does. A running server has its devices heal it.
+    pub fn scrub(&self, rate: Option<Rate>, progress: &dyn Fn(TaskProgress)) -> Result<ScrubReport> {
+        let team = self.team.lock().clone();
+        self.maintenance.scrub(rate, progress, &|project, id| {
+            team.iter().for_each(|team| team.drives().heal(project, id));
+        })
     }
 
     /// Returns the data directory.

@@ -15,7 +15,10 @@ use larder_core::{ChunkId, Error, NodeId, Result, hex};
 use larder_http::system::accept::next_connection;
 use larder_http::tls::self_signed::{self, OUTSIDE, own_address};
 use larder_http::tls::{FINGERPRINT, Tls};
-use larder_protocol::{ABSENT_CHUNK, CHUNK_ID_BYTES, FETCHED_MAX, WireListener, is_local, is_one_network};
+use larder_policy::peers::Summary;
+use larder_protocol::{
+    ABSENT_CHUNK, CHUNK_ID_BYTES, FETCHED_MAX, SliceRequest, WireListener, is_local, is_one_network,
+};
 use larder_remote::{Flow, HttpOrigin, RateLimiter};
 use larder_sync::GivenChunks;
 use rustix::net::sockopt::set_tcp_user_timeout;
@@ -256,6 +259,16 @@ impl Reply {
                 tokio::spawn(self.chunks(NodeId(file), ids));
                 StatusCode::OK
             }
+            (Method::POST, Some(("", "slices"))) => {
+                let body = Limited::new(body, SliceRequest::HEAD_BYTES + Summary::MAX_BYTES).collect();
+                let Ok(Ok(body)) = tokio::time::timeout(REQUEST, body).await else {
+                    return StatusCode::BAD_REQUEST;
+                };
+                let body = body.to_bytes();
+                let Some(request) = SliceRequest::decode(&body) else { return StatusCode::BAD_REQUEST };
+                tokio::spawn(self.slices(request.of, request.count, body.clone()));
+                StatusCode::OK
+            }
             _ => StatusCode::NOT_FOUND,
         }
     }
@@ -288,6 +301,30 @@ impl Reply {
         Some(())
     }
 
+    /// Answers a round of a focused sync: `count` frames with the slices that the filters in `request` lack,
+    /// and one with the root hash. What this device does not have is absent.
+    async fn slices(self, of: NodeId, count: usize, request: Bytes) -> Option<()> {
+        let given = self.parts.given.clone();
+        let found = tokio::task::spawn_blocking(move || given.slices(&SliceRequest::decode(&request)?));
+        let Some((file, ids)) = found.await.ok()? else {
+            return self.send(framed(None).repeat(count + 1).into()).await;
+        };
+        let file = Arc::new(file);
+        let mut end = framed(None).repeat(count - ids.len());
+        end.extend(framed(Some(&file.end())));
+        for id in ids {
+            let given = self.parts.given.clone();
+            let file = file.clone();
+            let frame = tokio::task::spawn_blocking(move || {
+                let mut slice = Vec::new();
+                given.find(of, &id, &mut slice);
+                framed((!slice.is_empty()).then(|| file.seal(&slice)).as_deref())
+            });
+            self.send(frame.await.ok()?.into()).await?;
+        }
+        self.send(end.into()).await
+    }
+
     /// Sends bytes as the limits allow. Returns `None` once the peer has left or lost access.
     async fn send(&self, mut bytes: Bytes) -> Option<()> {
         let mut meter = self.parts.pace.stream(Flow::Up);
@@ -318,6 +355,12 @@ fn frame(given: &GivenChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
         *length = (body.len() as u32).to_le_bytes();
     }
     frame
+}
+
+/// Returns a body after its length.
+fn framed(body: Option<&[u8]>) -> Vec<u8> {
+    let length = body.map_or(ABSENT_CHUNK, |body| body.len() as u32);
+    [&length.to_le_bytes(), body.unwrap_or_default()].concat()
 }
 
 /// The body of a response.

@@ -267,7 +267,7 @@ fn a_damaged_index_is_rebuilt() {
 }
 
 /// Flips one bit of `content` in the log.
-fn flip_bit_of(place: &Place, content: &[u8]) {
+pub fn flip_bit_of(place: &Place, content: &[u8]) {
     // A chunk may end within one of these two pieces, but not within both.
     let needles: Vec<&[u8]> = content[content.len() / 2..].chunks_exact(64).take(2).collect();
     for entry in std::fs::read_dir(place.data().join("segments")).expect("the log is listed").flatten() {

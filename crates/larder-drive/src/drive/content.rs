@@ -16,6 +16,8 @@ use std::sync::{Arc, LazyLock};
 
 /// The most manifest pages that are requested together: 2.5 MiB.
 const PAGES_MAX: usize = 64;
+/// The number of the error with which a disk fails to read. Source: errno(3).
+const EIO: i32 = 5;
 
 /// The content of holes. Not part of the file of the program, which it would make a mebibyte larger.
 pub(crate) static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; chunker::MAX_BYTES].into());
@@ -70,6 +72,21 @@ impl Contents {
         self.fetch().filter(|fetch| may_be_there && fetch.source().may_have(of))
     }
 
+    /// Returns a chunk or page of file `of` from the store. If a server has lost it, a device may heal it.
+    ///
+    /// # Errors
+    /// Returns errors of [`larder_store::ChunkStore::get`].
+    fn stored(&self, of: NodeId, id: &ChunkId) -> Result<Bytes> {
+        self.chunks.get(id).or_else(|error| {
+            let is_lost = match error.kind() {
+                // A server is meant to lack the chunks of held contents.
+                ErrorKind::NotFound => self.fetch_after(&error, of).is_none(),
+                kind => kind == ErrorKind::Corrupt || error.errno() == Some(EIO),
+            };
+            is_lost.then(|| self.held.heal(id)).flatten().ok_or(error)
+        })
+    }
+
     /// Returns a verified chunk of file `of` if it is on this device; `None` if only the server has it.
     pub(crate) fn chunk_here(&self, of: NodeId, id: &ChunkId, usage: ChunkUse) -> Result<Option<Bytes>> {
         let Some(fetch) = self.fetch() else {
@@ -80,7 +97,7 @@ impl Contents {
             return Ok(Some(body));
         }
         self.caches.count_miss();
-        match self.chunks.get(id) {
+        match self.stored(of, id) {
             Err(error) if self.fetch_after(&error, of).is_some() => Ok(None),
             Err(error) => Err(error),
             Ok(body) => {
@@ -119,7 +136,7 @@ impl Contents {
             return Ok(body);
         }
         self.caches.count_miss();
-        self.chunks.get(id).or_else(|error| match self.fetch_after(&error, of) {
+        self.stored(of, id).or_else(|error| match self.fetch_after(&error, of) {
             // What another machine sends says nothing about damage here.
             Some(fetch) => fetch.chunk(of, id),
             None => {

@@ -44,7 +44,7 @@ impl FetchState {
         let ids: Vec<ChunkId> = call.parts.iter().map(|(_, id)| *id).collect();
         let mut unstored = UnstoredChunks::default();
         let mut last_arrival = None;
-        let asked = self.source.chunks(call.of, &ids, &call.cancel, &mut |at, body| {
+        let mut take = |at: usize, body| {
             let Some(body) = self.verified(call, at, body) else { return Ok(()) };
             let (request, id) = call.parts[at];
             self.prefetch_buffer.insert_unstored(id, body.clone());
@@ -56,9 +56,16 @@ impl FetchState {
                 self.store(call.of, lease.as_ref(), std::mem::take(&mut unstored));
             }
             Ok(())
-        });
+        };
+        let asked = if call.is_focused {
+            self.fetch_slices(call, &ids, &mut take)
+        } else {
+            self.source.chunks(call.of, &ids, &call.cancel, &mut take)
+        };
         self.store(call.of, lease.as_ref(), unstored);
-        if let Err(error) = asked {
+        if call.is_focused {
+            self.return_rest(call, asked);
+        } else if let Err(error) = asked {
             self.fail_rest(&call.parts, &error);
         }
     }

@@ -12,6 +12,7 @@
 //!   missing chunks to the planner, `progress` reports on it, and `records` keeps it across restarts.
 //! - `residency` finds out what of a file is on this device. `network_mode` stops fetches where the network
 //!   may not be used.
+//! - `focused_sync` gets what a requested file lacks from a neighbour, and finds what neighbours lack.
 //! - `pinned_files` adds the files that rules keep on this device.
 //! - `source` is where chunks come from. On a server, these are the devices that hold contents of a project.
 //! - `reading_program` identifies the reading process, and `causes` remembers why something was fetched.
@@ -20,6 +21,7 @@
 
 mod calls;
 mod causes;
+mod focused_sync;
 mod idle_threads;
 mod network_mode;
 mod orders;

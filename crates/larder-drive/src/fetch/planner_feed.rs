@@ -8,7 +8,7 @@ use super::residency::{Survey, SurveyedPart, survey};
 use super::scheduler::SchedulerGuard;
 use super::{FetchState, pinned_files, records};
 use larder_core::{Error, ErrorKind, NodeId, Result};
-use larder_policy::plan::{Priority, TransferRequest, Urgency};
+use larder_policy::plan::{PlannerEvent, Priority, TransferRequest, Urgency};
 use parking_lot::MutexGuard;
 use std::time::Duration;
 
@@ -89,8 +89,10 @@ impl FetchState {
         };
         let chunks = found.missing.len();
         let are_pages = found.are_pages;
+        let is_focused = urgency != Urgency::Pin && self.is_focused(&found);
+        let job = scheduler.new_job();
         let transfer = TransferRequest {
-            job: scheduler.new_job(),
+            job,
             urgency,
             of: id,
             chunks: found.missing,
@@ -103,6 +105,9 @@ impl FetchState {
             // The planner is full; the file is surveyed again later.
             Err(_) => Phase::Backoff,
         };
+        if is_focused {
+            scheduler.dispatch(now, PlannerEvent::Together(job));
+        }
         scheduler.requested.enter(id, phase, now);
         self.pump(scheduler, None);
     }

@@ -48,6 +48,8 @@ pub(super) struct Call {
     pub(super) of: NodeId,
     pub(super) parts: Vec<(RequestId, ChunkId)>,
     pub(super) cancel: Cancel,
+    /// It has what a requested file lacks, for a focused sync.
+    pub(super) is_focused: bool,
 }
 
 impl Scheduler {
@@ -135,7 +137,7 @@ impl Scheduler {
     }
 
     fn start(&mut self, request: ChunkRequest) {
-        let ChunkRequest { id, chunk, of, with, urgency } = request;
+        let ChunkRequest { id, chunk, of, with, urgency, is_together } = request;
         self.live.insert(id, with);
         let (cancel, live) = self.calls.entry(with).or_default();
         *live += 1;
@@ -147,7 +149,7 @@ impl Scheduler {
             None => {
                 let parts = vec![(id, chunk)];
                 let cancel = cancel.clone();
-                self.ready.push_back(Call { with, of, parts, cancel });
+                self.ready.push_back(Call { with, of, parts, cancel, is_focused: is_together });
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use larder_core::{ChunkId, DrivePath, Error, NodeId, Result};
-use larder_protocol::{Cancel, Origin};
+use larder_protocol::{Cancel, Origin, WantedSlices};
 use std::sync::Arc;
 
 /// A source of the chunks that a drive lacks: the server of a device, or for a server, the devices that hold
@@ -20,6 +20,23 @@ pub trait ChunkSource: Send + Sync {
         cancel: &Cancel,
         arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
     ) -> Result<()>;
+
+    /// Returns true if [`ChunkSource::slices`] may get any. Never waits.
+    fn has_neighbours(&self) -> bool {
+        false
+    }
+
+    /// Fetches what neighbours have of a file, as [`Origin::slices`] does.
+    ///
+    /// # Errors
+    /// As [`Origin::slices`].
+    fn slices(
+        &self,
+        _wanted: &WantedSlices<'_>,
+        _arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+    ) -> Result<()> {
+        Ok(())
+    }
 
     /// Prepares for the next call, so that it is faster.
     fn prepare(&self) {}
@@ -49,6 +66,12 @@ pub trait ChunkSource: Send + Sync {
         None
     }
 
+    /// Returns true if each of these chunks seems to be in the cache of a device, so that a
+    /// [`ChunkSource::refusal`] does not apply to them.
+    fn has_copies(&self, ids: &[ChunkId]) -> bool {
+        ids.is_empty()
+    }
+
     /// Returns the name of the device with this id; an empty one if it was removed.
     fn device_name(&self, _id: &str) -> Result<String> {
         Ok(String::new())
@@ -76,6 +99,18 @@ impl ChunkSource for ServerChunks {
         arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
     ) -> Result<()> {
         self.0.chunks(of, ids, cancel, arrived)
+    }
+
+    fn has_neighbours(&self) -> bool {
+        self.0.has_neighbours()
+    }
+
+    fn slices(
+        &self,
+        wanted: &WantedSlices<'_>,
+        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+    ) -> Result<()> {
+        self.0.slices(wanted, arrived)
     }
 
     fn prepare(&self) {

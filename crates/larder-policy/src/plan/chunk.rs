@@ -38,6 +38,8 @@ pub(super) struct Chunk {
     pub(super) wrong_bodies: u32,
     /// Its request was abandoned for a more urgent chunk. That happens once only.
     pub(super) was_cut_off: bool,
+    /// Its next request belongs to a call without a limit on its size.
+    pub(super) is_together: bool,
     /// A less urgent chunk has arrived while this one was in flight.
     pub(super) has_waited: bool,
     pub(super) wanted_by: Wants,
@@ -141,6 +143,7 @@ impl ChunkSlab {
             failures: 0,
             wrong_bodies: 0,
             was_cut_off: false,
+            is_together: false,
             has_waited: false,
             wanted_by: Wants::One(job),
         };

@@ -53,6 +53,7 @@ struct OpenBatch {
     class: Class,
     of: NodeId,
     chunks: usize,
+    is_together: bool,
 }
 
 /// The chunks that jobs want, and the requests for them.
@@ -117,6 +118,8 @@ impl Dispatcher {
         if old == class {
             return;
         }
+        // A program must not wait behind a whole file.
+        self.chunks.at_mut(slot).is_together &= class > Some(Class::READAHEAD);
         match (self.chunks.at(slot).stage, class) {
             (Stage::Idle, _) => self.queue(slot, Queues::push_back),
             (Stage::Queued, _) => {
@@ -270,9 +273,13 @@ impl Dispatcher {
         let of = self.chunks.at(slot).of;
         // A single chunk can make its call fail. Requested alone, the others arrive.
         let is_alone = self.chunks.at(slot).wrong_bodies > 0;
-        let goes_with = |call: &OpenBatch| call.class == class && call.of == of && call.chunks < batch;
-        let begun = open_batch.filter(|call| !is_alone && goes_with(call));
+        let is_together = self.chunks.at(slot).is_together;
+        let goes_with =
+            |call: &OpenBatch| (call.class, call.of, call.is_together) == (class, of, is_together);
+        let begun =
+            open_batch.filter(|call| !is_alone && goes_with(call) && (is_together || call.chunks < batch));
         let may_start = match begun {
+            Some(_) if is_together => !self.has_to_wait(slot),
             Some(_) => self.budget.extends_a_call(self.bytes_before(class)) && !self.has_to_wait(slot),
             None => self.opens_at(class, slot)? <= now,
         };
@@ -285,7 +292,7 @@ impl Dispatcher {
         }
         let id = self.next_request;
         self.next_request = RequestId(id.0 + 1);
-        let mut call = begun.unwrap_or(OpenBatch { with: id, class, of, chunks: 0 });
+        let mut call = begun.unwrap_or(OpenBatch { with: id, class, of, chunks: 0, is_together });
         call.chunks += 1;
         let with = call.with;
         self.open_batch = Some(call).filter(|_| !is_alone);
@@ -293,8 +300,9 @@ impl Dispatcher {
         let chunk = self.chunks.at_mut(slot);
         chunk.stage = Stage::InFlight;
         chunk.has_waited = false;
+        chunk.is_together = false;
         self.requests.push(InFlight { request: id, slot, reported_class: class, with, since: None });
-        Some(ChunkRequest { id, chunk: chunk.id, urgency: class.urgency(), of, with })
+        Some(ChunkRequest { id, chunk: chunk.id, urgency: class.urgency(), of, with, is_together })
     }
 
     /// Returns a request whose class has changed since it was last reported to the caller.
@@ -370,6 +378,13 @@ impl Dispatcher {
         let together = self.requests.iter().filter(|flight| Some(flight.with) == with);
         let slots: Vec<u32> = together.map(|flight| flight.slot).collect();
         slots.into_iter().rev().for_each(|slot| self.abandon(slot, out));
+    }
+
+    /// Puts the chunk of a request back at the front of its queue.
+    pub(super) fn put_back(&mut self, request: RequestId) {
+        if let Some(flight) = self.remove_request(|flight| flight.request == request) {
+            self.queue(flight.slot, Queues::push_front);
+        }
     }
 
     fn abandon(&mut self, slot: u32, out: &mut VecDeque<PlannerAction>) {

@@ -73,6 +73,9 @@ pub struct TransferRequest {
 pub enum PlannerEvent {
     /// Adds a job.
     TransferRequest(TransferRequest),
+    /// Has the chunks of a new job requested in one call, however many they are, because their source is
+    /// near. That happens once: a chunk that is requested again gets an ordinary call.
+    Together(JobId),
     /// Changes the urgency of a job.
     Reprioritize(JobId, Urgency),
     /// Starts nothing more in this scope and abandons its requests in flight. A job and the whole planner are
@@ -92,6 +95,8 @@ pub enum PlannerEvent {
     Stored(ChunkId),
     /// The request failed. The number is random jitter, from 0 to `u32::MAX`.
     Failed(RequestId, RequestFailure, u32),
+    /// The request was not answered, which is not a failure. Its chunk is requested again next.
+    Returned(RequestId),
     /// The server cannot be reached, or must not be. Nothing starts until [`PlannerEvent::Online`].
     Offline,
     /// The server can be reached again. All back-offs end at once.
@@ -148,6 +153,8 @@ pub struct ChunkRequest {
     /// The first request of the call that this one belongs to: itself, or an earlier request for the same
     /// file. The call ends when each of its requests has been answered or abandoned.
     pub with: RequestId,
+    /// True in the call for [`PlannerEvent::Together`].
+    pub is_together: bool,
 }
 
 /// The outcome of a job.

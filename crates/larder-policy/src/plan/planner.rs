@@ -92,6 +92,7 @@ impl Planner {
         self.dispatcher.close();
         match event {
             PlannerEvent::TransferRequest(transfer) => return self.transfer(transfer),
+            PlannerEvent::Together(id) => self.gather(id),
             PlannerEvent::Reprioritize(id, urgency) => self.reprioritize(id, urgency),
             PlannerEvent::Pause(scope) => self.pause(scope, true),
             PlannerEvent::Resume(scope) => self.pause(scope, false),
@@ -100,6 +101,7 @@ impl Planner {
             PlannerEvent::NotStored(request, kind) => self.arrived(request, Some(kind)),
             PlannerEvent::Stored(chunk) => self.stored(&chunk),
             PlannerEvent::Failed(request, failure, jitter) => self.failed(request, failure, jitter),
+            PlannerEvent::Returned(request) => self.dispatcher.put_back(request),
             PlannerEvent::Offline => {
                 self.is_offline = true;
                 self.update_admission();
@@ -209,6 +211,16 @@ impl Planner {
             self.set_timer(id);
         }
         Ok(())
+    }
+
+    fn gather(&mut self, id: JobId) {
+        let chunks = &mut self.dispatcher.chunks;
+        for slot in self.jobs.get(&id).map_or(&[][..], |job| &job.slots) {
+            // Those of other jobs keep their place.
+            if chunks.is_wanted(*slot, id) && chunks.at(*slot).wanted_by.jobs().len() == 1 {
+                chunks.at_mut(*slot).is_together = true;
+            }
+        }
     }
 
     fn reprioritize(&mut self, id: JobId, urgency: Urgency) {

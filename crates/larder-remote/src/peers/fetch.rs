@@ -36,6 +36,14 @@ struct CallProgress<'a> {
     arrived: ChunkCallback<'a>,
 }
 
+/// A request to a peer that has ended early.
+pub(super) struct FailedPart<'a> {
+    pub(super) part: &'a SourcePart,
+    pub(super) began: Instant,
+    pub(super) has_lied: bool,
+    pub(super) error: Error,
+}
+
 impl PeerFetch<'_> {
     /// Fetches the chunks, as [`Origin::chunks`](larder_protocol::Origin::chunks) does.
     ///
@@ -77,7 +85,7 @@ impl PeerFetch<'_> {
 
     /// Returns the peers that are reached, and which of the chunks each may have. Waits briefly for the first
     /// list, and for summaries if the present ones lack a chunk.
-    fn offers(&self) -> Result<Vec<(Arc<Neighbour>, Vec<bool>)>> {
+    pub(super) fn offers(&self) -> Result<Vec<(Arc<Neighbour>, Vec<bool>)>> {
         let ChunkFetch { of, ids, .. } = self.wanted;
         let mut news = self.peers.news.subscribe();
         loop {
@@ -177,17 +185,26 @@ impl PeerFetch<'_> {
         });
         match asked {
             Ok(()) => Ok(PartEnd::Answered),
-            Err(_) if has_lied => {
-                tracing::warn!(device = neighbour.peer.device, "a peer sent wrong content");
-                Ok(PartEnd::Lied)
-            }
-            Err(error) if is_refused || self.is_over() => Err(error),
-            Err(_) if began.elapsed() >= limit => Ok(PartEnd::Abandoned),
-            Err(error) => {
-                tracing::debug!(device = neighbour.peer.device, %error, "fetching a chunk failed");
-                neighbour.ask_again();
-                Ok(PartEnd::Failed)
-            }
+            Err(error) if is_refused => Err(error),
+            Err(error) => self.failure(neighbour, FailedPart { part, began, has_lied, error }),
+        }
+    }
+
+    /// Returns how a request to a peer has ended, or its error if the whole call is over.
+    pub(super) fn failure(&self, neighbour: &Neighbour, failed: FailedPart<'_>) -> Result<PartEnd> {
+        let FailedPart { part, began, has_lied, error } = failed;
+        if has_lied {
+            neighbour.moved.has_lied.store(true, Ordering::Relaxed);
+            tracing::warn!(device = neighbour.peer.device, "a peer sent wrong content");
+            Ok(PartEnd::Lied)
+        } else if self.is_over() {
+            Err(error)
+        } else if began.elapsed() >= part.limit.unwrap_or_default() {
+            Ok(PartEnd::Abandoned)
+        } else {
+            tracing::debug!(device = neighbour.peer.device, %error, "fetching a chunk failed");
+            neighbour.ask_again();
+            Ok(PartEnd::Failed)
         }
     }
 }

@@ -90,6 +90,10 @@ pub struct PeerStatus {
     pub received_bytes: u64,
     /// Bytes to it.
     pub sent_bytes: u64,
+    /// Requests for chunks or slices that it has got from this device.
+    pub requests: u64,
+    /// Those of them that were rounds of a focused sync.
+    pub rounds: u64,
     /// Why it is not asked now.
     pub trouble: Option<String>,
 }
@@ -153,6 +157,11 @@ impl Peers {
         let mut news = self.news.subscribe();
         drop(tokio::time::timeout(LIST_WAIT, news.wait_for(|()| self.admitted(pass).is_some())).await);
         self.admitted(pass)
+    }
+
+    /// Returns true if a peer listens for this device.
+    pub(crate) fn is_any_giving(&self) -> bool {
+        self.valid().iter().any(|neighbour| neighbour.peer.listener.is_some())
     }
 
     /// Returns what has moved since the start.
@@ -282,6 +291,8 @@ fn status_of(neighbour: &Neighbour) -> PeerStatus {
         name: neighbour.peer.name.clone(),
         address: neighbour.address(),
         received_bytes: neighbour.moved.received_bytes.load(Ordering::Relaxed),
+        requests: neighbour.moved.requests.load(Ordering::Relaxed),
+        rounds: neighbour.moved.rounds.load(Ordering::Relaxed),
         sent_bytes: neighbour.moved.sent_bytes.load(Ordering::Relaxed),
         trouble: neighbour.trouble().map(str::to_owned),
     }

@@ -9,9 +9,11 @@
 //! See `docs/design/peers.md` and `docs/decisions/0324-the-server-introduces-devices.md`.
 
 mod fetch;
+mod focused_sync;
 mod list;
 mod neighbour;
 
 pub(crate) use fetch::PeerFetch;
+pub(crate) use focused_sync::FocusedSync;
 pub use list::{PeerStatus, Peers, PeersStatus};
 pub use neighbour::Neighbour;

@@ -46,6 +46,8 @@ pub struct Neighbour {
 pub(super) struct MovedBytes {
     pub(super) received_bytes: AtomicU64,
     pub(super) sent_bytes: AtomicU64,
+    pub(super) requests: AtomicU64,
+    pub(super) rounds: AtomicU64,
     /// The last chunk from it was wrong.
     pub(super) has_lied: AtomicBool,
 }
@@ -193,7 +195,9 @@ impl Neighbour {
         let (_, client) = &self.clients[state.client];
         drop(state);
         let wanted = ChunkFetch { peer_limit: Some((limit, &self.gone)), ..*wanted };
-        self.connections.fetch(client, &format!("/chunks/{}", wanted.of), &wanted, arrived)
+        self.moved.requests.fetch_add(1, Ordering::Relaxed);
+        let path = wanted.slices.map_or_else(|| format!("/chunks/{}", wanted.of), |_| "/slices".to_owned());
+        self.connections.fetch(client, &path, &wanted, arrived)
     }
 
     /// Ends the requests to the peer.

@@ -27,6 +27,8 @@ struct NewChunk<'a> {
     payload: Option<Payload>,
     /// True if the store had a damaged record of it.
     is_healed: bool,
+    /// True if it is appended even though the index has a record of it.
+    replaces: bool,
 }
 
 impl NewChunk<'_> {
@@ -165,6 +167,16 @@ impl Engine {
         Ok(())
     }
 
+    /// Stores `body` as chunk `id`, in place of a record that may be damaged. That becomes garbage.
+    ///
+    /// # Errors
+    /// Same as [`Engine::put_chunk`].
+    pub(crate) fn replace_chunk(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
+        lease.hold(id);
+        let chunk = NewChunk { replaces: true, ..self.encoded_chunk(slot::chunk_key(id), id, body)? };
+        self.append_chunks(vec![chunk]).map(drop)
+    }
+
     /// Prepares a chunk for [`Engine::append_chunks`]. Returns `None` if the store has it.
     fn new_chunk<'a>(&self, lease: &Lease, id: &ChunkId, body: &'a [u8]) -> Result<Option<NewChunk<'a>>> {
         lease.hold(id);
@@ -172,6 +184,10 @@ impl Engine {
         if self.slot(&key)?.is_some() {
             return Ok(None);
         }
+        self.encoded_chunk(key, id, body).map(Some)
+    }
+
+    fn encoded_chunk<'a>(&self, key: Vec<u8>, id: &ChunkId, body: &'a [u8]) -> Result<NewChunk<'a>> {
         let is_healed = self.quarantined_at(id)?.is_some();
         self.wait_for_memtable()?;
         let payload = self.codec.encode_chunk(body);
@@ -185,7 +201,7 @@ impl Engine {
             id: *id,
             payload_crc: crc32c::crc32c(stored),
         };
-        Ok(Some(NewChunk { key, header, body, payload, is_healed }))
+        Ok(NewChunk { key, header, body, payload, is_healed, replaces: false })
     }
 
     /// Appends chunks with one write. Returns the number of bytes; 0 if other writers have stored all of them
@@ -195,7 +211,7 @@ impl Engine {
         // Two concurrent writers may both have found a chunk missing. Under this lock the second one sees the
         // record of the first.
         let tables = self.tables.read();
-        chunks.retain(|chunk| tables.find(&chunk.key).flatten().is_none());
+        chunks.retain(|chunk| chunk.replaces || tables.find(&chunk.key).flatten().is_none());
         drop(tables);
         if chunks.is_empty() {
             return Ok(0);

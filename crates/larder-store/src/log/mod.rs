@@ -268,6 +268,11 @@ impl LogStore {
         self.engine.segments.describe_missing()
     }
 
+    /// Returns true if a chunk that a scrub has found damaged is neither repaired nor deleted.
+    pub fn has_quarantined(&self) -> Result<bool> {
+        Ok(!self.engine.keys(&[slot::QUARANTINED], None, 1)?.is_empty())
+    }
+
     /// Returns statistics of the store. Reads the whole index.
     pub fn stats(&self) -> Result<Stats> {
         stats::stats(&self.engine)
@@ -354,6 +359,10 @@ impl ChunkStore for LogStore {
         let put = || self.engine.put_chunks(lease, chunks);
         let put = if lease.waits_for_space() { self.with_collections(len, put) } else { put() };
         put.map(|()| lease.count(len))
+    }
+
+    fn repair(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
+        self.engine.replace_chunk(lease, id, body)
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {

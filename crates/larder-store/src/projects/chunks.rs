@@ -63,6 +63,13 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         Ok(put)
     }
 
+    fn repair(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
+        match self.put(lease, id, body)? {
+            Put::New { .. } => Ok(()),
+            Put::Known => self.all().repair(lease, id, body),
+        }
+    }
+
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
         let absent = self.all().missing(ids)?;
         if self.possession.is_all_of(self.project) {

@@ -163,6 +163,11 @@ impl<C: ChunkStore + 'static> Projects<C> {
         self.held_cache.evict();
     }
 
+    /// Returns true if a project possesses a chunk that is stored or quarantined.
+    pub fn possesses(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
+        self.possession.has(project, id)
+    }
+
     /// Returns true if there is a project besides `home`.
     pub fn has_others(&self) -> Result<bool> {
         Ok(!self.home.other_projects()?.is_empty())

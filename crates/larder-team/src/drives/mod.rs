@@ -9,7 +9,7 @@ use crate::callers::SERVER;
 use crate::holders::Holders;
 use crate::records::{Project, Records, Versioned, unknown_project};
 use crate::{DAY_NS, TeamParts};
-use larder_core::{DrivePath, ProjectNumber, Result};
+use larder_core::{ChunkId, DrivePath, ProjectNumber, Result};
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HeldContent, RawTable, records};
@@ -97,6 +97,12 @@ impl Drives {
         }
         drives.insert(number, drive.clone());
         Ok(drive)
+    }
+
+    /// Has the devices of a project replace a damaged chunk, if one of them has it.
+    pub fn heal(&self, number: ProjectNumber, id: &ChunkId) {
+        // A project that cannot be opened has no devices.
+        drop(self.open(number).map(|drive| drive.held().heal(id)));
     }
 
     /// Closes the drive of a project whose purge has begun. It is not opened again.

@@ -3,8 +3,9 @@
 //! A server takes a manifest from a device without its chunks, and fetches these when a user reads the
 //! file. `link` is the connection to a device, `patience` limits how long a call waits for it, and `source`
 //! finds the right one for a chunk. `known_sources` has those that open transfers use. `peers` has the
-//! devices that share their caches, and introduces them to one another.
+//! devices that share their caches, and introduces them to one another. `copies` fetches from these caches.
 
+mod copies;
 mod known_sources;
 mod link;
 mod patience;
@@ -15,6 +16,7 @@ pub use peers::{CacheLink, Caches};
 
 use crate::records::{Records, Token, Versioned};
 use crate::{Caller, TeamParts, TokenKind};
+use copies::Copies;
 use known_sources::KnownSources;
 use larder_core::{Error, Node, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive};
@@ -209,11 +211,13 @@ impl Holders {
         self.links(project, device).iter().any(|link| !link.is_paused())
     }
 
-    /// Lets the drive of a project fetch chunks from devices, if any device holds contents of the project.
+    /// Lets the drive of a project fetch chunks from devices: those that it has lost, and held contents.
     ///
     /// # Errors
     /// `Corrupt` for damaged data; errors of the catalog, and from starting threads.
     pub(crate) fn find_held(self: &Arc<Self>, project: ProjectNumber, drive: &Drive) -> Result<()> {
+        let copies = Copies::new(self, project);
+        drive.held().heal_from(Box::new(move |id| copies.find(id)));
         if HeldContent::is_any(drive.catalog())? { self.fetch_from_holders(project, drive) } else { Ok(()) }
     }
 
@@ -226,7 +230,7 @@ impl Holders {
         self.store.check_reads(project);
         let cache = self.store.held_cache();
         let catalog = self.store.catalog(project, self.clock.now())?;
-        let source = HolderChunks::new(Arc::downgrade(self), project, catalog, cache.clone());
+        let source = HolderChunks::new(self, project, catalog, cache.clone());
         drive.held().fetch_from(Arc::new(source), &cache)
     }
 

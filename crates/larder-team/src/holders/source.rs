@@ -1,6 +1,8 @@
 //! Fetches the chunks of a project that only devices have. The drive of the project calls this for chunks
-//! that the server lacks, and verifies them. If a device fails, the next one that has the content is asked.
+//! that the server lacks, and verifies them. If a device fails, the next one that has the content is asked,
+//! and at last the caches of other devices.
 
+use super::copies::Copies;
 use super::link::{Link, silent};
 use super::{Holders, ListedHolder};
 use crate::records::{Token, Versioned};
@@ -23,6 +25,7 @@ pub(super) struct HolderChunks {
     project: ProjectNumber,
     catalog: Arc<dyn Catalog>,
     cache: Arc<HeldCache>,
+    copies: Copies,
     has_ended: AtomicBool,
 }
 
@@ -34,12 +37,14 @@ struct HolderLink<'a> {
 
 impl HolderChunks {
     pub(super) fn new(
-        devices: Weak<Holders>,
+        holders: &Arc<Holders>,
         project: ProjectNumber,
         catalog: Arc<dyn Catalog>,
         cache: Arc<HeldCache>,
     ) -> Self {
-        Self { devices, project, catalog, cache, has_ended: AtomicBool::new(false) }
+        let devices = Arc::downgrade(holders);
+        let copies = Copies::new(holders, project);
+        Self { devices, project, catalog, cache, copies, has_ended: AtomicBool::new(false) }
     }
 
     /// Returns the held content of a file, with its holders. A reader may still have an earlier version open.
@@ -80,10 +85,9 @@ impl HolderChunks {
         let wait = self.devices.upgrade().and_then(|devices| wait_for(&holders, devices.clock.now()));
         Error::unavailable(what).with_retry_after(wait).elsewhere()
     }
-}
 
-impl ChunkSource for HolderChunks {
-    fn chunks(
+    /// Fetches chunks from the holders of their file, in order.
+    fn chunks_of_holders(
         &self,
         of: NodeId,
         ids: &[ChunkId],
@@ -139,6 +143,35 @@ impl ChunkSource for HolderChunks {
             next += 1;
         }
         Ok(())
+    }
+}
+
+impl ChunkSource for HolderChunks {
+    fn chunks(
+        &self,
+        of: NodeId,
+        ids: &[ChunkId],
+        cancel: &Cancel,
+        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+    ) -> Result<()> {
+        let is_over = || cancel.is_cancelled() || self.has_ended.load(Ordering::Relaxed);
+        let mut next = 0;
+        let asked = self.chunks_of_holders(of, ids, cancel, &mut |at, body| {
+            next = at + 1;
+            arrived(at, body)
+        });
+        match asked {
+            Err(error) if error.kind() == ErrorKind::Unavailable && !is_over() => {
+                let is_whole =
+                    self.copies.fetch(&ids[next..], &is_over, &mut |at, body| arrived(next + at, body))?;
+                if is_whole { Ok(()) } else { Err(error) }
+            }
+            asked => asked,
+        }
+    }
+
+    fn has_copies(&self, ids: &[ChunkId]) -> bool {
+        self.copies.has_all(ids)
     }
 
     fn is_many(&self) -> bool {

@@ -138,6 +138,10 @@ fn scrubbed(answer: &ScrubAnswer, verbose: bool) -> String {
     };
     fields.add("Result", found);
     fields.add("Checked", size(answer.checked_bytes));
+    if answer.healed_chunks > 0 {
+        let healed = count(answer.healed_chunks as u64, "damaged chunk");
+        fields.add("Healed", format!("{healed}, from the caches of devices"));
+    }
     fields.add_each("Damaged", &answer.damaged);
     add_recounted(&mut fields, answer.recounted.as_ref());
     if verbose {

@@ -2,8 +2,11 @@
 
 use super::{HOME, at};
 use crate::support::World;
-use larder_protocol::{WireHolderState, WireListener, WireNeighbourhood, WirePeer};
+use larder_core::{ChunkId, ProjectNumber};
+use larder_protocol::{ChunkReply, WireHolderState, WireListener, WireNeighbourhood, WirePeer};
 use larder_team::{Caller, HolderConnection};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Connects a device from an address. It listens at `listens`, and remembers the `known` peers.
 fn connect(
@@ -21,7 +24,7 @@ fn connect(
 }
 
 fn fingerprint(text: &str) -> String {
-    larder_core::ChunkId::from_body(text.as_bytes()).to_string()
+    ChunkId::from_body(text.as_bytes()).to_string()
 }
 
 fn peers(world: &World, of: &HolderConnection) -> Vec<WirePeer> {
@@ -63,6 +66,42 @@ fn a_remembered_peer_stays_only_if_it_has_access() {
     let second = connect(&world, &one, place, &[removed, known[0].clone()]);
     assert!(peers(&world, &second) == known);
     let id = second.device();
-    let elsewhere = larder_core::ProjectNumber(HOME.0 + 1);
+    let elsewhere = ProjectNumber(HOME.0 + 1);
     assert_eq!(world.team.access().reading_device(id, elsewhere).expect("the records are read"), None);
+}
+
+/// Shares a cache that claims all chunks, and answers each call with `body`. Returns the number of calls.
+fn share(world: &World, project: ProjectNumber, body: &'static [u8]) -> Arc<AtomicUsize> {
+    let device = super::registered(world).1;
+    let (connection, mut calls) = world.team.holders().connect_cache(&device, project).expect("it connects");
+    let mut state = WireHolderState::default();
+    state.set_summary(&[255; 16 + 64]);
+    connection.set_state(state);
+    let count = Arc::<AtomicUsize>::default();
+    let counted = count.clone();
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
+        while let Some(call) = calls.blocking_recv() {
+            counted.fetch_add(usize::from(!call.ids.is_empty()), Ordering::Relaxed);
+            let reply = ChunkReply { number: call.number, index: 0, body: body.into() };
+            connection.receive(reply, runtime.block_on(connection.slot())).expect("it was requested");
+        }
+    });
+    count
+}
+
+#[test]
+fn only_right_bytes_from_the_same_project_heal() {
+    let world = World::new();
+    let id = ChunkId::from_body(b"lost");
+    let is_healed = || {
+        world.team.drives().heal(HOME, &id);
+        world.team.home().chunks().get(&id).is_ok_and(|body| body == b"lost"[..])
+    };
+    let foreign = share(&world, ProjectNumber(HOME.0 + 1), b"lost");
+    let liar = share(&world, HOME, b"lies");
+    assert!(!is_healed() && !is_healed());
+    assert_eq!([foreign, liar].map(|calls| calls.load(Ordering::Relaxed)), [0, 1], "a liar is asked once");
+    share(&world, HOME, b"lost");
+    assert!(is_healed());
 }

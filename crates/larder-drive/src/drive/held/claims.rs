@@ -146,7 +146,7 @@ impl HeldContents {
                 self.skip_pages(former, head, &mut pages);
             }
         }
-        if !self.lacks_any(head, pages, shared)? {
+        if !self.lacks_any(head, pages, shared, &|_| true)? {
             return Ok(None);
         }
         let held = before.map_or(Ok(None), |before| self.newest_in(before))?;

@@ -14,6 +14,7 @@ pub use states::HeldStates;
 use super::tree::is_concurrent_change;
 use crate::fetch::{self, ChunkSource, Chunks, Fetch, MissingChunks, ReadContext};
 use crate::{DriveParts, retry_on_conflict};
+use bytes::Bytes;
 use larder_core::{ChunkId, Head, KeepHeld, Node, NodeId, PageWalk, Result, chunker, existing, stop};
 use larder_policy::plan::Priority;
 use larder_store::catalog::{HOLDERS_MAX, HeldContent, Holder};
@@ -30,16 +31,38 @@ const REST_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The assumed length of a chunk, in bytes: the mean.
 const SIZE_BYTES: u32 = chunker::AVG_BYTES as u32;
 
+/// Asks the devices of a project for a chunk from their caches. It may wait for some seconds.
+pub type FindCopy = Box<dyn Fn(&ChunkId) -> Option<Bytes> + Send + Sync>;
+
 /// The contents of a project that devices hold. On a device, there are none.
 pub struct HeldContents {
     parts: DriveParts,
     /// Fetches chunks from devices; not set while the project has no such contents.
     fetch: OnceLock<Fetch>,
+    /// Finds chunks that this server has lost.
+    find_copy: OnceLock<FindCopy>,
 }
 
 impl HeldContents {
     pub(super) fn new(parts: DriveParts) -> Self {
-        Self { parts, fetch: OnceLock::new() }
+        Self { parts, fetch: OnceLock::new(), find_copy: OnceLock::new() }
+    }
+
+    /// Makes this drive repair lost chunks with what `find` returns. Does nothing if it does so already.
+    pub fn heal_from(&self, find: FindCopy) {
+        drop(self.find_copy.set(find));
+    }
+
+    /// Replaces a chunk that is damaged or missing here with the copy of a device. Returns `None` if no
+    /// device has one. A copy that cannot be stored is still returned.
+    pub fn heal(&self, id: &ChunkId) -> Option<Bytes> {
+        let body = self.find_copy.get()?(id).filter(|body| ChunkId::from_body(body) == *id)?;
+        let chunks = &self.parts.chunks;
+        match chunks.repair(&chunks.lease(), id, &body).and_then(|()| chunks.sync()) {
+            Ok(()) => tracing::warn!(chunk = %id, "lost chunk stored again from a device"),
+            Err(error) => tracing::error!(chunk = %id, %error, "storing a fetched chunk failed"),
+        }
+        Some(body)
     }
 
     /// Makes this drive fetch missing chunks from `source`. `cache` limits how many of them are stored. Does
@@ -93,7 +116,8 @@ impl HeldContents {
             || self.parts.chunks.missing(std::slice::from_ref(id)).is_ok_and(|missing| missing.is_empty())
     }
 
-    /// Checks that a file can be read now: all of it is here, or a device that holds it is online.
+    /// Checks that a file can be read now: a device that holds it is online, or all of it is here or in
+    /// the caches of other devices.
     ///
     /// # Errors
     /// `Unavailable`, with the devices that hold it; errors of the index.
@@ -102,16 +126,19 @@ impl HeldContents {
         if self.content(file)?.is_none() {
             return Ok(());
         }
-        match fetch.source().refusal(file.id) {
-            Some(refusal) if self.lacks(head)? => Err(refusal),
-            _ => Ok(()),
+        let Some(refusal) = fetch.source().refusal(file.id) else { return Ok(()) };
+        let source = fetch.source();
+        if self.lacks_any(head, PageWalk::default(), None, &|missing| !source.has_copies(missing))? {
+            Err(refusal)
+        } else {
+            Ok(())
         }
     }
 
     /// Does the same for chunks of file `of`.
     pub fn check_chunks(&self, of: NodeId, ids: &[ChunkId]) -> Result<()> {
         match self.fetch() {
-            Some(fetch) if !self.parts.chunks.missing(ids)?.is_empty() => {
+            Some(fetch) if !fetch.source().has_copies(&self.parts.chunks.missing(ids)?) => {
                 fetch.source().refusal(of).map_or(Ok(()), Err)
             }
             _ => Ok(()),
@@ -124,12 +151,18 @@ impl HeldContents {
     /// Errors of the index; `Corrupt` for an invalid manifest; `Unavailable` if the work of this thread was
     /// cancelled.
     pub fn lacks(&self, head: &Head) -> Result<bool> {
-        self.lacks_any(head, PageWalk::default(), None)
+        self.lacks_any(head, PageWalk::default(), None, &|_| true)
     }
 
     /// Does the same, except for what `pages` leaves out. If there is a `lease`, it then protects all chunks
-    /// of the content that are here.
-    fn lacks_any(&self, head: &Head, mut pages: PageWalk, lease: Option<&Lease>) -> Result<bool> {
+    /// of the content that are here. Missing chunks are passed to `counts`, which may excuse them.
+    fn lacks_any(
+        &self,
+        head: &Head,
+        mut pages: PageWalk,
+        lease: Option<&Lease>,
+        counts: &dyn Fn(&[ChunkId]) -> bool,
+    ) -> Result<bool> {
         let is_lacking = Cell::new(false);
         let read = |page: &ChunkId| {
             let body = fetch::page_here(&*self.parts.chunks, page)?;
@@ -144,7 +177,8 @@ impl HeldContents {
                 ids.iter().for_each(|id| lease.hold(id));
             }
             if !is_lacking.get() {
-                is_lacking.set(!self.parts.chunks.missing(&ids)?.is_empty());
+                let missing = self.parts.chunks.missing(&ids)?;
+                is_lacking.set(!missing.is_empty() && counts(&missing));
             }
             Ok(lease.is_some() || !is_lacking.get())
         })?;

@@ -291,3 +291,20 @@ fn choosing_among_a_million_chunks_takes_under_100_us() {
     assert!(choice_ns < 100_000, "{choice_ns} ns a choice");
     assert_eq!(planner.census().chunks, 0);
 }
+
+#[test]
+fn a_gathered_job_is_one_call_and_its_rest_is_not() {
+    let mut world = World::with(PlannerSettings { batch: 32, ..PlannerSettings::default() });
+    world.transfer(1, requested(3), 0..200);
+    world.handle(PlannerEvent::Together(JobId(1)));
+    world.transfer(2, requested(9), 300..301);
+    let started = world.started();
+    assert_eq!((started.len(), number(started[0].chunk)), (201, 300), "priorities apply");
+    assert!(started[1..].iter().all(|request| request.is_together && request.with == started[1].id));
+    world.handle(PlannerEvent::Arrived(started[0].id));
+    assert_eq!(world.ended(), [(2, JobOutcome::Done)]);
+    started[1..].iter().rev().for_each(|request| world.handle(PlannerEvent::Returned(request.id)));
+    let again = world.started();
+    assert!(again.iter().all(|request| !request.is_together));
+    assert_eq!(again.iter().map(|request| number(request.chunk)).collect::<Vec<_>>(), [0, 1, 2, 3]);
+}
