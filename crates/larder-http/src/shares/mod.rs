@@ -170,22 +170,25 @@ impl Shares {
         let is_get = request.method() == Method::GET;
         let (head, _) = request.into_parts();
         let mut response = self.service.show(head, shared).await.map(Body::new);
-        if link.parcel.is_some()
-            && is_get
-            && let Some(download) = downloads::part_of(link, address, response.headers())
-        {
-            response = self.ending(response, download, link);
-        }
+        let part = downloads::part_of(link, address, response.headers());
         let is_open = match link.downloads_left {
             _ if response.status() == StatusCode::NOT_FOUND => false,
             None => true,
-            Some(left) => match downloads::part_of(link, address, response.headers()) {
+            Some(left) => match part {
                 Some(download) if self.downloads.has_begun(&download) => true,
-                Some(download) if is_get && left > 0 => return Ok(self.counted(response, download, link)),
+                Some(download) if is_get && left > 0 => {
+                    response = self.counted(response, download, link);
+                    true
+                }
                 _ => left > 0,
             },
         };
-        if is_open { Ok(response) } else { Err(Error::not_found("nothing is there")) }
+        match part {
+            _ if !is_open => Err(Error::not_found("nothing is there")),
+            // Around the count, which would fail for a parcel that has ended.
+            Some(download) if is_get && link.parcel.is_some() => Ok(self.ending(response, download, link)),
+            _ => Ok(response),
+        }
     }
 
     /// Returns a response that ends a parcel once the client has had the whole file.
