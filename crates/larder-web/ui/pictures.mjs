@@ -39,7 +39,12 @@ const [server, browser] = await Promise.all([startServer(), startBrowser()]);
 try {
   const { anna, link } = await moveIn(server, browser);
   for (const size of ["desktop", "phone"]) {
-    const page = await browser.open(link, { size });
+    const page = await browser.open(link, { size, hasWorker: false });
+    // With an address of this machine, a room would warn that others cannot reach it.
+    await page.route("**/api/server", async (route) => {
+      const about = await (await route.fetch()).json();
+      await route.fulfill({ json: { ...about, public_url: "https://drive.example" } });
+    });
     await take(page, "link", size);
     await page.goto(server.url);
     await page.getByLabel("Password").waitFor();

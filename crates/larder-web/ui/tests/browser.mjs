@@ -93,6 +93,15 @@ export async function addByKey(page, files) {
   await (await chooser).setFiles(files);
 }
 
+/** Drops a file or folder onto the page, as a file manager does. */
+export async function dropOn(page, path) {
+  const debug = await page.context().newCDPSession(page);
+  const data = { items: [], files: [path], dragOperationsMask: 1 };
+  for (const type of ["dragEnter", "dragOver", "drop"]) {
+    await debug.send("Input.dispatchDragEvent", { type, x: 600, y: 500, data });
+  }
+}
+
 /** Checks that the page did nothing that no page may do. */
 export function assertNoFaults(page) {
   assert.deepEqual(page.faults, []);

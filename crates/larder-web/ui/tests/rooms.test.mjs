@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, afterEach, before, test } from "node:test";
 import { promisify } from "node:util";
-import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, dropOn, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { startDevice, until } from "./device.mjs";
 import { button, chooseBy, hashOf, holdFrom, offer, receive } from "./rooms.mjs";
 import { firstLines, program, startServer } from "./server.mjs";
@@ -149,7 +149,7 @@ test("a guest with a phone gets a folder with one tap", async () => {
   assert.ok(y + height < phone.viewportSize().height, "it needs no scrolling");
   const download = await receive(phone);
   assert.equal(download.suggestedFilename(), "Trip.zip");
-  await assertIsTrip(join(await unpacked(download), "Trip"));
+  await assertIsTrip(await unpacked(download));
   assert.equal(await phone.evaluate(() => window.taps), 1);
   [sender, phone].forEach(assertNoFaults);
 });
@@ -228,16 +228,17 @@ test("a file that changes while it is sent does not arrive", async () => {
   await shows(guest, /Failed|Cancelled/);
 });
 
-test("a member saves a folder in a project, and sends it on from there", async () => {
-  const link = await offer(await member(), trip, "Send a folder");
+test("a guest drops a folder, and a member saves it in a project and sends it on", async () => {
   const ben = await member(await server.addUser("ben"));
-  await ben.getByLabel("Code").fill(link);
-  await button(ben, "Enter the room").click();
+  await button(ben, "Open an empty room").click();
+  await shows(ben, "Nothing is offered yet");
+  const sender = await open(plain(ben.url()));
+  await shows(sender, "Nothing is offered yet");
+  await dropOn(sender, trip);
   await button(ben, "Save to a project …").click();
   await button(ben, "Save here").click();
   await shows(ben, "Saved in “home”");
-  await button(ben, "Leave").click();
-  await ben.getByRole("link", { name: "home" }).click();
+  await ben.getByRole("link", { name: "Open the folder" }).click();
 
   await button(ben, "More for Trip").click();
   await ben.getByRole("menuitem", { name: "Send" }).click();
@@ -250,7 +251,7 @@ test("a member saves a folder in a project, and sends it on from there", async (
   assert.equal(await warnsOfLeaving(ben), false);
   await ben.close();
   const guest = await open(own);
-  await assertIsTrip(join(await unpacked(await receive(guest)), "Trip"));
+  await assertIsTrip(await unpacked(await receive(guest)));
   assert.equal(await guest.getByRole("alert").count(), 0);
 });
 
@@ -261,8 +262,9 @@ test("a file is left as a link, which works once", async () => {
   await button(sender, "Leave it as a link").click();
   const link = await sender.locator("code").textContent();
   const guest = await open(link);
-  await guest.getByRole("link", { name: "Download" }).click();
-  await shows(guest, "hello");
+  const started = guest.waitForEvent("download");
+  await guest.getByRole("link", { name: "Note (2).txt" }).click();
+  assert.equal(await readFile(await (await started).path(), "utf8"), "hello");
   const notes = async () => {
     const { items } = await (await server.send("GET", "/api/projects/home/files/")).json();
     return items.map(({ name }) => name).filter((name) => name.startsWith("Note"));

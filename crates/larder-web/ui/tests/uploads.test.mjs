@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { dirname, join, relative } from "node:path";
 import { after, before, test } from "node:test";
 import { randomBytes } from "node:crypto";
-import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, dropOn, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
 const largeBytes = 24 << 20;
@@ -51,15 +51,7 @@ function filesSent(page) {
   return page.sent.reduce((sum, request) => sum + filesOf(request), 0);
 }
 
-/** Drops a file or folder onto the page, as a file manager does. */
-async function drop(page, path) {
-  const debug = await page.context().newCDPSession(page);
-  const data = { items: [], files: [join(folder, path)], dragOperationsMask: 1 };
-  for (const type of ["dragEnter", "dragOver", "drop"]) {
-    await debug.send("Input.dispatchDragEvent", { type, x: 600, y: 500, data });
-  }
-}
-
+const drop = (page, path) => dropOn(page, join(folder, path));
 const panel = (page) => page.getByRole("region", { name: "Uploads" });
 const heading = (page, text) => panel(page).getByRole("heading", { name: text });
 

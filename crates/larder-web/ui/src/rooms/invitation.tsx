@@ -63,7 +63,7 @@ export function Invitation() {
   const code = () => room()!.code;
   const link = () => `${page}/${code().room}#${code().words.join("-")}`;
   return (
-    <details class="card invitation" open={isCreator(room()!)}>
+    <details class="card invitation" open={isCreator(room()!) || matchMedia("(min-width: 1001px)").matches}>
       <summary class="row">
         <h2 class="card-title grow">{texts().invite}</h2>
         <Icon name="down" small />

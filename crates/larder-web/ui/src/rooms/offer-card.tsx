@@ -29,7 +29,7 @@ const texts = words({
     files: (n: number) => (n === 1 ? "1 file" : `${number(n)} files`),
     from: (name: string) => `from ${name}`,
     to: (name: string) => `for ${name}`,
-    all: "for all in the room",
+    all: "for all",
     list: "Show the files",
     more: (n: number) => `and ${number(n)} more`,
     download: "Download",
@@ -44,7 +44,8 @@ const texts = words({
     stays: "Waiting for a receiver. You can close this page.",
     again: "This page was loaded again. Choose the same once more, and it goes on where it was.",
     choose: "Choose it again",
-    chooseFolder: "Choose the folder again",
+    chooseFiles: "Choose files",
+    chooseFolder: "Choose a folder",
     unsigned: "This offer is not signed with the code. The server could have made it up.",
     forged: "This offer was changed on its way. Ask the sender to send it again.",
     relay: "It passes the server, which stores nothing. The server’s operator could read it.",
@@ -57,7 +58,7 @@ const texts = words({
     files: (n) => (n === 1 ? "1 Datei" : `${number(n)} Dateien`),
     from: (name) => `von ${name}`,
     to: (name) => `für ${name}`,
-    all: "für alle im Raum",
+    all: "für alle",
     list: "Dateien zeigen",
     more: (n) => `und ${number(n)} weitere`,
     download: "Herunterladen",
@@ -72,7 +73,8 @@ const texts = words({
     stays: "Wartet, bis es jemand annimmt. Du kannst diese Seite schließen.",
     again: "Diese Seite wurde neu geladen. Wähle dasselbe noch einmal, dann geht es weiter.",
     choose: "Noch einmal wählen",
-    chooseFolder: "Ordner noch einmal wählen",
+    chooseFiles: "Dateien wählen",
+    chooseFolder: "Ordner wählen",
     unsigned: "Dieses Angebot ist nicht mit dem Code signiert. Der Server könnte es erfunden haben.",
     forged: "Dieses Angebot wurde unterwegs verändert. Bitte darum, es noch einmal zu senden.",
     relay: "Es geht über den Server, der nichts speichert. Wer ihn betreibt, könnte es lesen.",
@@ -259,7 +261,7 @@ function Outgoing(props: OfferProps) {
             {texts().again}
           </span>
           <button class="btn" onClick={() => choose("files")}>
-            {texts().choose}
+            {props.offer.file_count ? texts().chooseFiles : texts().choose}
           </button>
           <Show when={props.offer.file_count}>
             <button class="btn" onClick={() => choose("folder")}>

@@ -15,7 +15,7 @@ import { Invitation, People } from "./invitation";
 import { readCode, type Code } from "./keys";
 import { OfferCard } from "./offer-card";
 import { connection, isCreator, joinRoom, leaveRoom, room, state } from "./room";
-import { isNeeded, isPreparing } from "./sending";
+import { isNeeded, isPreparing, openEmptyRoom } from "./sending";
 import "./rooms.css";
 
 export { openSendDialog } from "./send-dialog";
@@ -29,8 +29,10 @@ const texts = words({
     receiveNote: "Type the code that the sender sees. The first four letters of each word are enough.",
     code: "Code",
     join: "Enter the room",
+    ask: "Or let others send to you:",
+    empty: "Open an empty room",
     joining: "Entering the room …",
-    preparing: "Getting the files ready …",
+    preparing: "Getting ready …",
     form: "A code is a number and four words, such as 4827-apple-fox-river-stone.",
     word: (word: string) => `Codes do not have the word “${word}”. Look at it again.`,
     wrong: "No room has this code. Look at it again, or ask the sender for a new one.",
@@ -53,8 +55,10 @@ const texts = words({
     receiveNote: "Tippe den Code, den die andere Seite sieht. Vier Buchstaben von jedem Wort reichen.",
     code: "Code",
     join: "Raum betreten",
+    ask: "Oder lass dir etwas senden:",
+    empty: "Leeren Raum öffnen",
     joining: "Der Raum wird betreten …",
-    preparing: "Die Dateien werden vorbereitet …",
+    preparing: "Wird vorbereitet …",
     form: "Ein Code ist eine Zahl und vier Wörter, etwa 4827-apple-fox-river-stone.",
     word: (word) => `Das Wort „${word}“ kommt in Codes nicht vor. Sieh noch einmal nach.`,
     wrong: "Kein Raum hat diesen Code. Sieh noch einmal nach, oder bitte um einen neuen.",
@@ -203,6 +207,12 @@ function CodeForm(props: { typed: string; why?: string; isBusy: boolean; onSend:
       <button class="btn wide" classList={{ cta: !me() }} disabled={props.isBusy}>
         {props.isBusy ? texts().joining : texts().join}
       </button>
+      <Show when={me()}>
+        <p class="dim">{texts().ask}</p>
+        <button class="btn wide" type="button" onClick={openEmptyRoom}>
+          {texts().empty}
+        </button>
+      </Show>
     </form>
   );
 }

@@ -104,6 +104,11 @@ export function offerFromDrive(project: string, path: string, stays: boolean) {
   });
 }
 
+/** Opens a room without an offer, in which others can send. */
+export function openEmptyRoom() {
+  prepare(needRoom);
+}
+
 /** Choices are offered in their order, so that two of them open one room. */
 let prepared = Promise.resolve();
 
