@@ -101,8 +101,10 @@ struct Arrival {
 struct Offer {
     entry: RoomTransfer,
     files: Vec<RoomFile>,
-    /// Its sender signs the hash. Otherwise there may be none, and it is the server's word.
+    /// Its sender signs the hash. Otherwise that is the server's word.
     is_signed: bool,
+    /// A hash will follow. Programs that sign nothing may send none.
+    gets_hash: bool,
     /// Stands for the description and the content.
     mark: String,
 }
@@ -222,10 +224,10 @@ impl Receiver<'_> {
             return Err(changed_on_the_way("the offer has chunks of an impossible size".to_owned()));
         }
         // Without a hash, nothing would show that the parts of two offers do not fit.
-        let id =
-            if is_signed { id_mark(&entry) } else { entry.file_hash.as_ref().unwrap_or(&entry.offer_id) };
+        let gets_hash = is_signed || entry.source == RoomSource::Server;
+        let id = if gets_hash { id_mark(&entry) } else { &entry.offer_id };
         let mark = digest(&[0; 32], id, description).to_hex()[..2 * MARK_DIGITS].to_owned();
-        Ok(Offer { entry, files, is_signed, mark })
+        Ok(Offer { entry, files, is_signed, gets_hash, mark })
     }
 
     /// Returns the place for an offer, with what has arrived of it before.
@@ -238,7 +240,7 @@ impl Receiver<'_> {
         let contents = Contents::new(filename, *file_size, offer.files.clone());
         let contents = contents.map_err(|error| error.about("the offer is refused"))?;
         let mut incoming = Incoming::open(self.dir, contents, &offer.mark)?;
-        if !offer.is_signed && offer.entry.file_hash.is_none() {
+        if !offer.gets_hash {
             // After a power failure, its bytes may be wrong.
             incoming.clear()?;
         }
@@ -309,15 +311,17 @@ impl Receiver<'_> {
         }
     }
 
-    /// Returns the hash that the content must have. A sender who signs sends it after the last piece.
+    /// Returns the hash that the content must have. It may come after the last piece.
     async fn hash(&self, offer: &Offer, id: &str) -> Result<Option<String>> {
-        if !offer.is_signed {
+        if !offer.gets_hash {
             return Ok(self.room.view.borrow().transfer(id).and_then(|transfer| transfer.file_hash.clone()));
         }
         let hashed = self.room.until(|view| view.transfer(id).filter(|now| now.file_hash.is_some()).cloned());
         let RoomTransfer { file_hash, hash_signature, .. } = hashed.await;
         let statement = Statement::Hash(file_hash.as_deref().unwrap_or_default());
-        if !self.room.keys.is_signed(&offer.entry.offer_id, statement, hash_signature.as_deref()) {
+        if offer.is_signed
+            && !self.room.keys.is_signed(&offer.entry.offer_id, statement, hash_signature.as_deref())
+        {
             return Err(changed_on_the_way("the hash is not signed with the code".to_owned()));
         }
         Ok(file_hash)
