@@ -42,7 +42,7 @@ mod people {
     mod roles;
     mod sending;
     mod sessions;
-    mod team;
+    pub mod team;
     mod tokens;
     mod watchers;
 }

@@ -51,7 +51,7 @@ mod xml_lexis;
 mod xml_limits;
 mod xml_writer;
 
-pub use archive::{RequestedArchive, Sums};
+pub use archive::{RequestedArchive, Sums, zip};
 pub use body::Body;
 pub use dialect::{Dialect, HistoryPlace, file_id_of, node_of};
 pub use failure::{Reason, refused};

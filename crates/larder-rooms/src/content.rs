@@ -2,13 +2,14 @@
 //! piece that has passed its checks goes to a reader.
 
 use crate::participant::must_be_accepted;
-use crate::relay::{Slot, StoredContent};
+use crate::relay::{Checksums, Slot, StoredContent};
 use crate::room::Room;
 use crate::transfer::Transfer;
 use crate::{MediaTypes, Participant};
 use bytes::Bytes;
 use larder_core::{Error, Result};
 use larder_messages::{ROOM_SENDER_LEFT, RoomStatus};
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,8 +55,33 @@ impl Participant {
     /// # Errors
     /// `RateLimited` if the transfer did not count as running, and too many others do.
     pub fn read(&self, transfer_id: &str, range: Range<u64>) -> Result<Content> {
+        self.read_in(&mut self.room.lock(), transfer_id, range)
+    }
+
+    /// Begins to read all of the content, unless it is being read, or was read to its end.
+    ///
+    /// # Errors
+    /// Those of [`Participant::read`]; `Conflict` for a transfer that was accepted with sealed pieces.
+    pub fn read_alone(&self, transfer_id: &str) -> Result<Option<Content>> {
         let mut room = self.room.lock();
-        let index = self.readable(&room, transfer_id)?;
+        let transfer = &room.transfers[self.readable(&room, transfer_id)?];
+        if transfer.entry.sealed {
+            return Err(Error::conflict("the transfer was accepted with sealed pieces"));
+        }
+        if transfer.relay.has_readers() || transfer.has_ended() {
+            return Ok(None);
+        }
+        self.read_in(&mut room, transfer_id, 0..u64::MAX).map(Some)
+    }
+
+    /// Returns the checksums of a transfer, which its receiver computes.
+    pub fn checksums(&self, transfer_id: &str) -> Result<Arc<Mutex<Checksums>>> {
+        let room = self.room.lock();
+        Ok(room.transfers[self.readable(&room, transfer_id)?].relay.checksums.clone())
+    }
+
+    fn read_in(&self, room: &mut Room, transfer_id: &str, range: Range<u64>) -> Result<Content> {
+        let index = self.readable(room, transfer_id)?;
         if !room.transfers[index].is_running() {
             room.admit(&room.transfers[index].entry.sender_id)?;
         }

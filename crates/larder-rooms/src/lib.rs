@@ -23,7 +23,7 @@ mod transfer;
 pub use content::{ArrivingPiece, Content};
 pub use media::MediaTypes;
 pub use participant::{Connection, Participant};
-pub use relay::StoredContent;
+pub use relay::{Checksums, StoredContent};
 
 use larder_core::{Error, ErrorKind, Result, Timestamp, hex};
 use larder_gate::AccountCheck;

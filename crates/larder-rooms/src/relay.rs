@@ -5,6 +5,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use larder_core::Result;
 use larder_messages::RoomPieces;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,6 +27,15 @@ pub trait StoredContent: Send + Sync {
     fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes>>;
 }
 
+/// The checksums of the content that has passed, for the requests of a receiver who reads it as an archive.
+#[derive(Default)]
+pub struct Checksums {
+    /// How much of the content they cover, from its beginning.
+    pub bytes: u64,
+    /// The CRC-32 of each file so far. Those of the last one may cover only a part of it.
+    pub of_files: Vec<u32>,
+}
+
 /// The readers of a transfer, and the pieces for them. Positions are those in the content as it is sent.
 #[derive(Default)]
 pub(crate) struct Relay {
@@ -33,6 +43,7 @@ pub(crate) struct Relay {
     pub(crate) slots: BTreeMap<u64, Slot>,
     /// What the receiver has taken, in order.
     taken: Vec<Range<u64>>,
+    pub(crate) checksums: Arc<Mutex<Checksums>>,
 }
 
 struct Reader {

@@ -3,8 +3,8 @@
 //! The plan depends only on the contents of the folder. So the archive of an unchanged folder has the same
 //! bytes each time, and a download can be resumed.
 
-use super::records::{self, ArchiveEntry};
-use super::sums::Sums;
+use super::sums::{ContentId, Sums};
+use super::zip::{self, ZipEntry};
 use crate::walk::{Walk, WalkStep};
 use larder_core::{Error, Extent, Name, Node, Result, hex, percent};
 use larder_drive::SnapshotPin;
@@ -17,6 +17,15 @@ pub(super) const PLAN_BYTES: usize = 32 << 20;
 const TAG_BYTES: usize = 16;
 /// The longest path in an archive, in bytes.
 const PATH_MAX_BYTES: usize = u16::MAX as usize;
+
+/// A file or folder of an archive.
+pub(super) struct ArchiveEntry {
+    pub(super) zip: ZipEntry,
+    /// The node, as it was when the archive began.
+    pub(super) node: Node,
+    /// The identity of its content.
+    pub(super) content: ContentId,
+}
 
 /// The plan of an archive.
 pub(super) struct Layout {
@@ -67,14 +76,17 @@ impl LayoutBuilder {
         let content = node.head().map_or(0, |head| {
             u128::from_str_radix(&head.etag(), 16).expect("an entity tag has 32 hexadecimal digits")
         });
+        let is_program = node.mode & 0o100 != 0;
+        let size_bytes = node.size_bytes();
+        let zip = ZipEntry { path, size_bytes, mtime: node.mtime, is_program, crc: None, start: self.at };
         // Nothing here needs the name again.
-        let node = Node { name: None, ..node };
-        let entry = ArchiveEntry { path, node, content, crc: None, start: self.at };
+        let entry = ArchiveEntry { zip, node: Node { name: None, ..node }, content };
         self.memory_bytes += memory_of(&entry);
-        let fixed = (entry.header().len() + entry.trailer().len()) as u64;
-        let end = self.at.checked_add(fixed).and_then(|end| end.checked_add(entry.size_bytes()));
-        self.at = end.filter(|_| self.memory_bytes <= PLAN_BYTES).ok_or_else(too_large)?;
-        let listing = entry.listing();
+        self.at = entry.zip.end();
+        if self.at == u64::MAX || self.memory_bytes > PLAN_BYTES {
+            return Err(too_large());
+        }
+        let listing = entry.zip.listing();
         self.digest.update(&listing);
         self.digest.update(content.to_le_bytes());
         self.directory_bytes += listing.len() as u64;
@@ -99,13 +111,13 @@ impl Layout {
     pub(super) fn add_sums(&mut self, sums: &Sums) {
         for entry in &mut self.entries {
             let sum = sums.get(entry.content);
-            entry.crc = (sum.bytes == entry.size_bytes()).then_some(sum.crc);
+            entry.zip.crc = (sum.bytes == entry.zip.size_bytes).then_some(sum.crc);
         }
     }
 
     /// Returns the records after the directory.
     pub(super) fn end(&self) -> Vec<u8> {
-        records::end(self.entries.len(), &self.directory)
+        zip::end(self.entries.len(), &self.directory)
     }
 
     /// Returns the length of the archive in bytes.
@@ -139,5 +151,5 @@ fn path_of(folder: &[u8], name: &[u8], node: &Node) -> Result<Box<str>> {
 /// Returns how much memory an entry takes, in bytes.
 fn memory_of(entry: &ArchiveEntry) -> usize {
     let extents = entry.node.head().map_or(0, |head| head.extents.len());
-    size_of::<ArchiveEntry>() + entry.path.len() + extents * size_of::<Extent>()
+    size_of::<ArchiveEntry>() + entry.zip.path.len() + extents * size_of::<Extent>()
 }

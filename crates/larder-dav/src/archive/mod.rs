@@ -1,15 +1,15 @@
 //! A folder as a zip archive, or some of its files: sent while they are read, with the exact length. An
 //! interrupted download can be resumed.
 //!
-//! - `layout` decides where each byte is, before any file is read. `records` are the bytes besides the files.
+//! - `layout` decides where each byte is, before any file is read. `zip` has the bytes besides the files.
 //! - `stream` produces the bytes, and `sums` remembers the checksums that it needs.
 //!
 //! See `docs/decisions/0193-archives-have-a-fixed-layout.md`.
 
 mod layout;
-mod records;
 mod stream;
 mod sums;
+pub mod zip;
 
 pub use sums::Sums;
 

@@ -86,13 +86,13 @@ impl OpenFile {
 impl ArchiveBytes {
     /// Prepares to send the bytes in `range`.
     pub(super) fn new(drive: Arc<Drive>, layout: Layout, sums: Arc<Sums>, range: Range<u64>) -> Self {
-        let first = layout.entries.partition_point(|entry| entry.start <= range.start).saturating_sub(1);
-        let begin = layout.entries.get(first).map(|entry| entry.start);
+        let first = layout.entries.partition_point(|entry| entry.zip.start <= range.start).saturating_sub(1);
+        let begin = layout.entries.get(first).map(|entry| entry.zip.start);
         let part = begin.map_or(ArchivePart::End, |_| ArchivePart::Header(first));
         // The checksum of a file that is sent in part may lack the bytes before that part.
         let lacks_sum = layout.entries.get(first).is_some_and(|entry| {
-            let content = entry.start + entry.header().len() as u64;
-            let end = content + entry.size_bytes();
+            let content = entry.zip.content_start();
+            let end = content + entry.zip.size_bytes;
             let skipped = range.start.min(end).saturating_sub(content);
             range.end > end && sums.get(entry.content).bytes < skipped
         });
@@ -115,10 +115,10 @@ impl ArchiveBytes {
     fn length(&self) -> u64 {
         let entries = &self.layout.entries;
         let record = match self.part {
-            ArchivePart::Content(index) => return entries[index].size_bytes(),
-            ArchivePart::Header(index) => entries[index].header(),
-            ArchivePart::Trailer(index) => entries[index].trailer(),
-            ArchivePart::Listing(index) => entries[index].listing(),
+            ArchivePart::Content(index) => return entries[index].zip.size_bytes,
+            ArchivePart::Header(index) => entries[index].zip.header(),
+            ArchivePart::Trailer(index) => entries[index].zip.trailer(),
+            ArchivePart::Listing(index) => entries[index].zip.listing(),
             ArchivePart::End => self.layout.end(),
         };
         record.len() as u64
@@ -149,13 +149,13 @@ impl ArchiveBytes {
         let entries = &self.layout.entries;
         let record = match self.part {
             ArchivePart::Content(index) => return self.content(index, from..to).map(Some),
-            ArchivePart::Trailer(index) | ArchivePart::Listing(index) if entries[index].crc.is_none() => {
+            ArchivePart::Trailer(index) | ArchivePart::Listing(index) if entries[index].zip.crc.is_none() => {
                 self.wanted = Some(index);
                 return Ok(None);
             }
-            ArchivePart::Header(index) => entries[index].header(),
-            ArchivePart::Trailer(index) => entries[index].trailer(),
-            ArchivePart::Listing(index) => entries[index].listing(),
+            ArchivePart::Header(index) => entries[index].zip.header(),
+            ArchivePart::Trailer(index) => entries[index].zip.trailer(),
+            ArchivePart::Listing(index) => entries[index].zip.listing(),
             ArchivePart::End => self.layout.end(),
         };
         Ok(Some(Bytes::from(record).slice(from as usize..to as usize)))
@@ -186,8 +186,8 @@ impl ArchiveBytes {
         let sum = PartialCrc { bytes: file.hashed_bytes, crc: file.hasher.clone().finalize() };
         let entry = &mut self.layout.entries[file.index];
         self.sums.insert(entry.content, sum);
-        if sum.bytes == entry.size_bytes() {
-            entry.crc = Some(sum.crc);
+        if sum.bytes == entry.zip.size_bytes {
+            entry.zip.crc = Some(sum.crc);
         }
     }
 
@@ -199,7 +199,7 @@ impl ArchiveBytes {
                 break;
             }
             let Some(mut file) = self.next_former()? else { return Ok(()) };
-            let size = self.layout.entries[file.index].size_bytes();
+            let size = self.layout.entries[file.index].zip.size_bytes;
             if file.at < size {
                 left = left.saturating_sub(file.read(size)?.len());
             }
@@ -216,7 +216,7 @@ impl ArchiveBytes {
         }
         let entries = &self.layout.entries;
         let mut indices = self.wanted.take().into_iter().chain(self.former.by_ref().rev());
-        let index = indices.find(|index| entries[*index].crc.is_none());
+        let index = indices.find(|index| entries[*index].zip.crc.is_none());
         index.map(|index| self.open(index)).transpose()
     }
 }

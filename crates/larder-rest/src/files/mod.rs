@@ -89,7 +89,7 @@ pub(super) fn enter_project(
 }
 
 /// Returns the caller as an actor of the drive. It has no lock tokens, so locks of other programs bind it.
-fn actor(entered: &ProjectHandle, caller: &Caller) -> Actor {
+pub(crate) fn actor(entered: &ProjectHandle, caller: &Caller) -> Actor {
     let is_owner = entered.role == Role::Owner;
     let device = caller.device();
     Actor { is_owner, device, ..Actor::new(Door::Api, 0, 0, caller.user.as_str()) }

@@ -1,10 +1,12 @@
 //! The bytes of a transfer in a room: the sender's requests with pieces, and the receiver's download.
 
+use super::zipped::{Archive, ArchiveWriter};
 use super::{participant, refused};
 use crate::endpoint::Media;
 use crate::streamed::{PendingAnswer, StreamedCall};
 use crate::uploads::bytes_schema;
 use crate::uploads::chunk::digest_of;
+use bytes::Bytes;
 use futures_util::stream;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
@@ -12,12 +14,12 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use larder_api::{Body, Failure, Incoming, answer};
 use larder_core::{Error, ErrorKind};
-use larder_messages::ROOM_PIECE_MAX_BYTES;
+use larder_messages::{ROOM_PIECE_MAX_BYTES, RoomTransfer};
 use larder_pages::ranges::{self, RequestedRange};
-use larder_rooms::{ArrivingPiece, Content};
+use larder_rooms::{ArrivingPiece, Content, Participant};
 use sha2::{Digest, Sha256};
 use std::ops::Range;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// The body of a piece. Its type is not checked, because a browser sends none for a part of a file, and no
 /// other site can send the token.
@@ -34,15 +36,20 @@ fn download(streamed: &StreamedCall) -> Result<Response<Body>, Failure> {
     let id = call.param("transfer_id");
     receiver.may_read(id).map_err(refused)?;
     let transfer = receiver.transfer(id)?;
-    let size = transfer.pieces().content_bytes();
-    let tag = format!("\"{}\"", transfer.transfer_id);
+    let archive = call.query()?.text("as")?.map(|_| archive_of(&receiver, &transfer)).transpose()?;
+    let size = archive.as_ref().map_or(transfer.pieces().content_bytes(), Archive::size_bytes);
+    let ending = if archive.is_some() { ".zip" } else { "" };
+    let tag = format!("\"{}{ending}\"", transfer.transfer_id);
     let part = requested_range(headers, &tag, size)?;
     let range = part.clone().unwrap_or(0..size);
     let mut response =
         answer::empty(if part.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK });
     if let Some(rest) = call.api.as_ref().filter(|_| method != Method::HEAD) {
-        let content = receiver.read(id, range.clone()).map_err(refused)?;
-        *response.body_mut() = body_of(content, rest.0.api.streams().ended());
+        let source = match archive {
+            Some(archive) => zipped(&receiver, id, archive, range.clone()),
+            None => receiver.read(id, range.clone()).map(Source::Content),
+        };
+        *response.body_mut() = body_of(source.map_err(refused)?, rest.0.api.streams().ended());
     }
     let headers = response.headers_mut();
     if part.is_some() {
@@ -52,8 +59,46 @@ fn download(streamed: &StreamedCall) -> Result<Response<Body>, Failure> {
     headers.insert(header::CONTENT_LENGTH, (range.end - range.start).into());
     headers.insert(header::ETAG, value(tag));
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    mark_as_download(headers, &transfer.filename);
+    mark_as_download(headers, &(transfer.filename + ending));
     Ok(response)
+}
+
+/// Plans the archive of a transfer.
+fn archive_of(receiver: &Participant, transfer: &RoomTransfer) -> Result<Archive, Failure> {
+    if transfer.sealed || transfer.file_count == 0 {
+        return Err(Failure::invalid("as", "only several files that are not sealed make an archive"));
+    }
+    Ok(Archive::new(receiver.files(&transfer.transfer_id)?))
+}
+
+/// Begins to make a range of an archive.
+fn zipped(
+    receiver: &Participant,
+    id: &str,
+    archive: Archive,
+    range: Range<u64>,
+) -> larder_core::Result<Source> {
+    let sums = receiver.checksums(id)?;
+    let content_at = archive.content_before(range.start).min(sums.lock().bytes);
+    let content = receiver.read(id, content_at..archive.content_before(range.end))?;
+    let (sender, bytes) = mpsc::channel(1);
+    tokio::spawn(ArchiveWriter { content, content_at, sums, range }.run(archive, sender));
+    Ok(Source::Archive(bytes))
+}
+
+/// What a download consists of.
+enum Source {
+    Content(Content),
+    Archive(mpsc::Receiver<larder_core::Result<Bytes>>),
+}
+
+impl Source {
+    async fn next(&mut self) -> larder_core::Result<Option<Bytes>> {
+        match self {
+            Source::Content(content) => content.next().await,
+            Source::Archive(bytes) => bytes.recv().await.transpose(),
+        }
+    }
 }
 
 /// Adds the headers that make a browser save content under a name, and that keep proxies from storing it.
@@ -90,7 +135,7 @@ fn value(text: String) -> HeaderValue {
 }
 
 /// Returns a body that breaks off when the server stops, which would otherwise wait for it.
-fn body_of(content: Content, ended: watch::Receiver<bool>) -> Body {
+fn body_of(content: Source, ended: watch::Receiver<bool>) -> Body {
     let frames = stream::try_unfold((content, ended), |(mut content, mut ended)| async move {
         let bytes = tokio::select! {
             biased;

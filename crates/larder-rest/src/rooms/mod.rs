@@ -1,10 +1,14 @@
 //! Rooms: their calls, and how a request shows its participant. `larder-rooms` decides everything about them.
-//! `content` moves the bytes, and `socket` the messages.
+//! `content` moves the bytes, and `socket` the messages. `stored` offers files of a project, `saved` accepts
+//! files into one, and `zipped` gives several files to a browser.
 //!
 //! These calls take no Idempotency-Key: clients choose the ids, so a repetition does nothing twice.
 
 pub(crate) mod content;
+mod saved;
 pub(crate) mod socket;
+mod stored;
+mod zipped;
 
 use crate::Rest;
 use crate::access::participant;
@@ -22,6 +26,7 @@ use larder_team::Caller;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::sync::{Arc, Once};
+use stored::ProjectUser;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -139,7 +144,18 @@ pub(crate) fn offer(streamed: StreamedCall) -> PendingAnswer {
 
 /// Makes an offer that came as a call or as a message. May block.
 fn offered(call: &ApiCall, offer: RoomOffer) -> Result<RoomTransfer, Failure> {
-    participant(call)?.offer(offer, None).map_err(refused)
+    match offer.project.clone() {
+        Some(project) => project_user(call)?.offer(&project, offer),
+        None => participant(call)?.offer(offer, None).map_err(refused),
+    }
+}
+
+fn project_user(call: &ApiCall) -> Result<ProjectUser<'_>, Failure> {
+    let participant = participant(call)?;
+    let by = call.by()?;
+    let rest = call.api.as_ref().ok_or_else(|| Error::unsupported("rooms need an HTTP connection"))?;
+    let lane = rest.0.api.lane(by).with_account_check(user_of(call, by).check);
+    Ok(ProjectUser { team: &call.team, by, participant, lane })
 }
 
 pub(crate) fn accept(call: &ApiCall) -> Outcome {
@@ -148,7 +164,10 @@ pub(crate) fn accept(call: &ApiCall) -> Outcome {
 
 /// Accepts an offer, by a call or by a message. May block.
 fn accepted(call: &ApiCall, transfer_id: &str, accept: &RoomAccept) -> Result<RoomTransfer, Failure> {
-    participant(call)?.accept(transfer_id, accept).map_err(refused)
+    match &accept.project {
+        Some(project) => project_user(call)?.accept(project, transfer_id, accept),
+        None => participant(call)?.accept(transfer_id, accept).map_err(refused),
+    }
 }
 
 pub(crate) fn reject(call: &ApiCall) -> Outcome {

@@ -3,6 +3,7 @@
 use crate::access::Access::{Open, Participant, RoomCreator, Sender};
 use crate::endpoint::Endpoint;
 use crate::files::events::needs_socket;
+use crate::parameters::ParameterFormat::Word;
 use crate::rooms::{self, content};
 use larder_api::BODY_BYTES;
 use larder_messages::{
@@ -75,6 +76,7 @@ pub(super) const OF_ROOMS: &[Endpoint] = &[
         .returns::<RoomFiles>(200),
     Endpoint::streamed("GET", of_transfer!("/content"), Participant, content::get)
         .about("Returns the content to the receiver while the sender sends it. It takes Range and If-Range.")
+        .query(&[("as", Word(&["zip"]), "Returns several files that are not sealed as one archive.")])
         .returns_content(),
     Endpoint::streamed("PUT", of_transfer!("/chunks/{first}"), Participant, content::put)
         .about("Sends the chunks of a FILE_SHARE_REQUEST, optionally with their SHA-256 in Content-Digest.")

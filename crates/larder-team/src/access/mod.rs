@@ -197,6 +197,12 @@ impl Access {
         self.callers.is_current(caller) && self.permits(caller, project, action).unwrap_or(true)
     }
 
+    /// Returns true if the role of a user permits `action` in the project. It is for work that goes on after
+    /// the user's request, and whatever becomes of its credentials.
+    pub fn lets_user(&self, user: &str, project: ProjectNumber, action: ProjectAction) -> Result<bool> {
+        self.permits(&Caller::operator(user), project, action)
+    }
+
     /// Returns the token of the device with this id, if that may read a project.
     ///
     /// # Errors

@@ -3,7 +3,6 @@
 
 use super::ShareLinks;
 use crate::access::ProjectAction;
-use crate::callers::Caller;
 use crate::records::{BY_END, Precondition, RecordChanges, ShareLink, Versioned};
 use crate::retry;
 use larder_core::{Error, ErrorKind, Result, Role, Timestamp, existing};
@@ -52,7 +51,7 @@ impl ShareLinks {
     fn delete_parcel(&self, link: &ShareLink) -> Result<()> {
         let Some(version) = link.parcel else { return Ok(()) };
         let role = self.records.member(link.project, &link.by)?.map(|member| member.record.role);
-        if !self.access.permits(&Caller::operator(&link.by), link.project, ProjectAction::Write)? {
+        if !self.access.lets_user(&link.by, link.project, ProjectAction::Write)? {
             return Ok(());
         }
         let drive = self.drives.open(link.project)?;

@@ -2,6 +2,7 @@
 
 mod person;
 mod plan;
+mod projects;
 
 use crate::support::http::{Client, JSON};
 use crate::support::rates::{self, Transfer};

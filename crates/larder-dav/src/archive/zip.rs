@@ -3,8 +3,7 @@
 //! Files are stored without compression, and their checksum follows them. So the length of each record is
 //! known before the first byte of a file is read.
 
-use super::sums::ContentId;
-use larder_core::Node;
+use larder_core::Timestamp;
 use std::ops::Range;
 
 /// The value of a 32-bit field whose number is too large for it, and is in the zip64 field instead.
@@ -21,36 +20,43 @@ const UTF8: u16 = 1 << 11;
 const SUM_FOLLOWS: u16 = 1 << 3;
 
 /// A file or folder of an archive.
-pub(super) struct ArchiveEntry {
+pub struct ZipEntry {
     /// Its path in the archive; that of a folder ends with a slash. At most 65,535 bytes.
-    pub(super) path: Box<str>,
-    /// The node, as it was when the archive began.
-    pub(super) node: Node,
-    /// The identity of its content.
-    pub(super) content: ContentId,
+    pub path: Box<str>,
+    /// The size of its content; 0 for a folder.
+    pub size_bytes: u64,
+    /// The time of its last change.
+    pub mtime: Timestamp,
+    /// True for a file that may be executed.
+    pub is_program: bool,
     /// The CRC-32 of its content, once that is known. Until then, records have 0 in its place.
-    pub(super) crc: Option<u32>,
+    pub crc: Option<u32>,
     /// The position of its first record.
-    pub(super) start: u64,
+    pub start: u64,
 }
 
-impl ArchiveEntry {
-    /// Returns the size of the content in bytes; 0 for a folder.
-    pub(super) fn size_bytes(&self) -> u64 {
-        self.node.size_bytes()
+impl ZipEntry {
+    /// Returns the position of its content.
+    pub fn content_start(&self) -> u64 {
+        self.start.saturating_add(self.header().len() as u64)
+    }
+
+    /// Returns the position of the next entry, or `u64::MAX` if that is too large.
+    pub fn end(&self) -> u64 {
+        self.content_start().saturating_add(self.size_bytes).saturating_add(self.trailer().len() as u64)
     }
 
     /// Returns the record before the content.
-    pub(super) fn header(&self) -> Vec<u8> {
-        let size = self.size_bytes();
+    pub fn header(&self) -> Vec<u8> {
+        let size = self.size_bytes;
         let large = if small(size) == LARGE { zip64(&[size, size]) } else { Vec::new() };
         let extra = [self.time_field(), large].concat();
         [&b"PK\x03\x04"[..], &self.description(0, &extra), self.path.as_bytes(), &extra].concat()
     }
 
     /// Returns the record after the content, with its checksum. It is empty if there is no content.
-    pub(super) fn trailer(&self) -> Vec<u8> {
-        let size = self.size_bytes();
+    pub fn trailer(&self) -> Vec<u8> {
+        let size = self.size_bytes;
         let sizes = match small(size) {
             0 => return Vec::new(),
             LARGE => [size.to_le_bytes(); 2].concat(),
@@ -60,8 +66,8 @@ impl ArchiveEntry {
     }
 
     /// Returns the record in the directory at the end of the archive.
-    pub(super) fn listing(&self) -> Vec<u8> {
-        let size = self.size_bytes();
+    pub fn listing(&self) -> Vec<u8> {
+        let size = self.size_bytes;
         let numbers = [size, size, self.start];
         let large: Vec<u64> = numbers.into_iter().filter(|number| small(*number) == LARGE).collect();
         let large = if large.is_empty() { Vec::new() } else { zip64(&large) };
@@ -82,18 +88,17 @@ impl ArchiveEntry {
 
     /// Returns the kind of the node and its permissions, as in Unix, and the flag of MS-DOS for folders.
     fn attributes(&self) -> u32 {
-        if self.node.is_folder() {
+        if self.path.ends_with('/') {
             return (0o040_755 << 16) | (1 << 4);
         }
-        let is_program = self.node.mode & 0o100 != 0;
-        (if is_program { 0o100_755 } else { 0o100_644 }) << 16
+        (if self.is_program { 0o100_755 } else { 0o100_644 }) << 16
     }
 
     /// Returns the common fields of the first and the last record.
     fn description(&self, crc: u32, extra: &[u8]) -> Vec<u8> {
-        let size = small(self.size_bytes());
+        let size = small(self.size_bytes);
         let flags = if size == 0 { UTF8 } else { UTF8 | SUM_FOLLOWS };
-        let [time, date] = crate::date::dos(self.node.mtime);
+        let [time, date] = crate::date::dos(self.mtime);
         let lengths = [self.path.len() as u16, extra.len() as u16];
         // The third number says that nothing is compressed.
         let short = [VERSION, flags, 0, time, date].map(u16::to_le_bytes).concat();
@@ -105,13 +110,13 @@ impl ArchiveEntry {
     /// Returns the field with the time of the last change, in seconds and in UTC. Each record has it: for a
     /// record without fields, Info-ZIP would use the fields of the previous record.
     fn time_field(&self) -> Vec<u8> {
-        let secs = self.node.mtime.secs().clamp(i32::MIN.into(), i32::MAX.into()) as i32;
+        let secs = self.mtime.secs().clamp(i32::MIN.into(), i32::MAX.into()) as i32;
         [&b"UT\x05\0\x01"[..], &secs.to_le_bytes()].concat()
     }
 }
 
 /// Returns the end of an archive with `count` entries, whose directory is at `directory`.
-pub(super) fn end(count: usize, directory: &Range<u64>) -> Vec<u8> {
+pub fn end(count: usize, directory: &Range<u64>) -> Vec<u8> {
     let size = directory.end - directory.start;
     let few = u16::try_from(count).unwrap_or(MANY);
     let count = count as u64;

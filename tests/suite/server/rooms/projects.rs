@@ -1,0 +1,137 @@
+//! Where rooms meet the drive: offers of a project's files, files that arrive in a project, and archives.
+
+use super::person::{Person, open_room, text};
+use super::{file_of, two};
+use crate::people::team::add_user;
+use crate::support::http::{Client, JSON};
+use crate::support::server::Place;
+use crate::support::{lacking, process, skip, soon};
+use serde_json::{Value, json};
+
+/// Accepts an offer, and returns the id of the transfer.
+fn accept(receiver: &mut Person, offer: &Value, body: Value) -> String {
+    text(&receiver.post(&format!("{}/accept", text(offer, "transfer_id")), body), "transfer_id")
+}
+
+/// Waits until a transfer has a value in `field`, and returns it.
+#[track_caller]
+fn once_set(person: &mut Person, id: &str, field: &str) -> Value {
+    let mut value = Value::Null;
+    let is_set = soon(&mut || {
+        value = person.send(&format!("GET {id}/progress"), &[], b"").json()[field].clone();
+        !value.is_null() && value != false
+    });
+    assert!(is_set, "the transfer gets no {field}");
+    value
+}
+
+fn status(person: &mut Person, path: &str, body: Value) -> u16 {
+    person.send(&format!("POST {path}"), &[JSON], body.to_string().as_bytes()).status
+}
+
+#[test]
+fn a_folder_of_a_project_arrives_as_an_archive() {
+    if let Some(why) = lacking(false, &["unzip"]) {
+        return skip(&why);
+    }
+    let place = Place::new();
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    let film = file_of(3_000_001);
+    for folder in ["trip", "trip/days", "trip/empty"] {
+        anna.client.ok("MKCOL", &format!("/dav/home/{folder}/"), &[], b"");
+    }
+    for (path, content) in [("a", &b"first"[..]), ("b", b""), ("days/film", &film), ("days/z", b"last")] {
+        anna.client.ok("PUT", &format!("/dav/home/trip/{path}"), &[], content);
+    }
+    let offer = anna.post("offer", json!({ "project": "home", "path": "trip", "stays": true }));
+    assert_eq!((&offer["filename"], &offer["file_count"]), (&json!("trip"), &json!(5)));
+    drop(anna);
+    let id = accept(&mut ben, &offer, json!({}));
+    let hash = blake3::hash(&[b"first", &film[..], b"last"].concat());
+    assert_eq!(once_set(&mut ben, &id, "file_hash"), hash.to_hex().as_str());
+
+    // The end comes first, as after a restart of the server: its checksums need the bytes before it.
+    let line = format!("GET {id}/content?as=zip");
+    let ranges = ["2000000-", "0-40", "41-1999999"].map(|range| format!("bytes={range}"));
+    let [end, first, middle] = ranges.map(|range| ben.send(&line, &[("Range", &range)], b"").body);
+    let whole = ben.send(&line, &[], b"").body;
+    assert!([first, middle, end].concat() == whole);
+    std::fs::write(place.path("trip.zip"), whole).expect("the archive is written");
+    let [archive, out] = ["trip.zip", "out"].map(|name| place.path(name).to_string_lossy().into_owned());
+    process::ok("unzip", &["-q", &archive, "-d", &out], 60);
+    let read = |path: &str| std::fs::read(place.path("out").join(path)).expect("the file is there");
+    assert!(["a", "b", "days/film", "days/z"].map(read) == [&b"first"[..], b"", &film, b"last"]);
+    assert!(place.path("out/empty").is_dir());
+
+    server.client().ok("DELETE", "/dav/home/trip/days", &[], b"");
+    let headers = [("Larder-Room", ben.token.as_str())];
+    let url = format!("{}/file-transfer/{id}/content", super::ROOM);
+    assert!(!ben.client.send("GET", &url, &headers, b"").is_ok_and(|answer| answer.is_success()), "deleted");
+    server.stop();
+    place.assert_no_panic();
+}
+
+#[test]
+fn files_arrive_in_a_project_and_replace_nothing() {
+    let place = Place::new();
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    let content = file_of(1_500_005);
+    let files = json!([{ "path": "a", "size": 5 }, { "path": "b/film", "size": 1_500_000 }, { "path": "c/", "size": 0 }]);
+    let several = json!({ "filename": "trip", "file_size": content.len(), "files": files });
+    let single = json!({ "filename": "film", "file_size": content.len() });
+    let into = json!({ "project": "home", "path": "new/inbox" });
+    for offer in [&several, &several, &single, &single] {
+        let offer = ben.post("offer", offer.clone());
+        let id = accept(&mut anna, &offer, into.clone());
+        assert_eq!(accept(&mut anna, &offer, into.clone()), id, "a repetition writes nothing twice");
+        ben.serve(&content);
+        once_set(&mut anna, &id, "verified");
+    }
+    let mut owner = server.client();
+    let mut get = |path: &str| {
+        owner.send("GET", &format!("/dav/home/new/inbox/{path}"), &[], b"").expect("the server answers")
+    };
+    for top in ["trip", "trip%20(2)"] {
+        assert!([get(&format!("{top}/a")).body, get(&format!("{top}/b/film")).body].concat() == content);
+        assert_eq!(get(&format!("{top}/c/")).status, 200);
+    }
+    assert!(get("film").body == content && get("film%20(2)").body == content);
+
+    let wrong = json!({ "filename": "film", "file_size": content.len(), "file_hash": "00".repeat(32) });
+    let offer = ben.post("offer", wrong);
+    let id = accept(&mut anna, &offer, into);
+    ben.serve(&content);
+    assert!(once_set(&mut ben, &id, "error").as_str().is_some_and(|error| error.contains("hash")));
+    assert_eq!([get("film%20(3)").status, get("trip%20(3)").status], [404, 404]);
+    server.stop();
+    place.assert_no_panic();
+}
+
+#[test]
+fn only_editors_bring_a_project_into_a_room() {
+    let place = Place::new();
+    let server = place.start();
+    let password = add_user(&place, "cleo");
+    let mut owner = server.client();
+    owner.ok("PUT", "/dav/home/secret", &[], b"1");
+    open_room(&mut owner);
+    let mut cleo = Person::join(Client::new(server.address(), "cleo", &password), "");
+    let mut guest = Person::join(Client::anonymous(server.address()), "");
+    let secret = json!({ "project": "home", "path": "secret", "stays": true });
+    let offered = cleo.post("offer", secret.clone());
+    let id = accept(&mut guest, &offered, json!({}));
+    once_set(&mut guest, &id, "file_hash");
+
+    place.run(&["member", "add", "home", "cleo", "--role", "viewer"], 60).ok();
+    assert_eq!([status(&mut guest, "offer", secret.clone()), status(&mut cleo, "offer", secret)], [401, 403]);
+    let offer = guest.post("offer", json!({ "filename": "a", "file_size": 1 }));
+    let line = format!("{}/accept", text(&offer, "transfer_id"));
+    assert_eq!(status(&mut cleo, &line, json!({ "project": "home" })), 403);
+    let url = format!("{}/file-transfer/{id}/content", super::ROOM);
+    let read = guest.client.send("GET", &url, &[("Larder-Room", &guest.token)], b"");
+    assert!(!read.is_ok_and(|answer| answer.is_success()), "a viewer still gives the file away");
+    server.stop();
+    place.assert_no_panic();
+}
