@@ -32,7 +32,7 @@ pub(super) fn add_project(owner: &mut Client, name: &str, member: &Value) -> Str
 
 /// Adds a user, who is an editor in `home`, and returns the password.
 #[track_caller]
-pub(super) fn add_user(place: &Place, name: &str) -> String {
+pub(crate) fn add_user(place: &Place, name: &str) -> String {
     place.json(&["user", "add", name], LIMIT_S)["password"].as_str().expect("there is a password").to_owned()
 }
 

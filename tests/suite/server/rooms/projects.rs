@@ -78,7 +78,8 @@ fn files_arrive_in_a_project_and_replace_nothing() {
     let server = place.start();
     let (mut anna, mut ben) = two(&server);
     let content = file_of(1_500_005);
-    let files = json!([{ "path": "a", "size": 5 }, { "path": "b/film", "size": 1_500_000 }, { "path": "c/", "size": 0 }]);
+    let files = [("a", 5), ("b/film", 1_500_000), ("c/", 0)]
+        .map(|(path, size)| json!({ "path": path, "size": size }));
     let several = json!({ "filename": "trip", "file_size": content.len(), "files": files });
     let single = json!({ "filename": "film", "file_size": content.len() });
     let into = json!({ "project": "home", "path": "new/inbox" });
