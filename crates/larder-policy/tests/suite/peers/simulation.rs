@@ -75,16 +75,16 @@ fn a_slow_or_lying_neighbour_loses_its_parts() {
     }
 }
 
-/// Runs offices in which a tenth of the peers lie, a twentieth each is silent or slow, half come and go, and
+/// Runs offices in which a fifth of the peers lie, a twentieth each is silent or slow, half come and go, and
 /// one chunk in 50 is lost. A third have an earlier version, and order the file.
 /// Returns the promises that are broken.
 fn simulate(count: usize, flaw: Flaw) -> Vec<&'static str> {
     let mut random = Random::seeded();
     let peers = (0..count).map(|_| {
         let mut peer = match random.below(20) {
-            0 | 1 => return Peer::new(Kind::Liar, 0, FAST),
-            2 => return Peer::new(Kind::Silent, 0, FAST),
-            3 => Peer::new(Kind::Honest, 0, 2000 * MS),
+            0..4 => return Peer::new(Kind::Liar, 0, FAST),
+            4 => return Peer::new(Kind::Silent, 0, FAST),
+            5 => Peer::new(Kind::Honest, 0, 2000 * MS),
             _ => Peer::new(Kind::Honest, 0, FAST + random.below(20 * MS)),
         };
         peer.start = Some(random.below(600_000 * MS));
