@@ -105,6 +105,8 @@ impl Prepared {
 fn command(larder: &Path, place: &Path) -> Command {
     let mut command = Command::new(larder);
     command.env("HOME", place);
+    // Devices on one machine would fetch from one another, and the rows are to measure the server.
+    command.env("LARDER_PEERS", "false");
     for name in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"] {
         command.env_remove(name);
     }
