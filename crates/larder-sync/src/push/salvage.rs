@@ -231,28 +231,26 @@ impl ChunkUpload {
         for file in files {
             let mut absent = Vec::new();
             for wanted in ids.chunks(FETCHED_MAX) {
-                let mut is_answered = false;
-                let mut take = |at: usize, body: Option<Bytes>| {
-                    is_answered = true;
-                    match body {
-                        None => {
-                            absent.push(wanted[at]);
-                            Ok(())
-                        }
-                        Some(body) if ChunkId::from_body(&body) == wanted[at] => found(&wanted[at], body),
-                        Some(_) => Err(Error::unavailable("the server sent wrong content for a chunk")),
+                let mut is_found = vec![false; wanted.len()];
+                let mut is_refused = false;
+                let mut take = |at: usize, body: Option<Bytes>| match body {
+                    None => Ok(()),
+                    Some(body) if ChunkId::from_body(&body) == wanted[at] => {
+                        is_found[at] = true;
+                        found(&wanted[at], body).inspect_err(|_| is_refused = true)
                     }
+                    Some(_) => Err(Error::unavailable("the server sent wrong content for a chunk")),
                 };
                 let answer = self.origin.chunks(*file, wanted, &Cancel::new(), &mut take);
                 match answer {
-                    Err(error) if error.kind() == ErrorKind::NotFound && !is_answered => {
-                        // The server does not have the file. A user who has lost access to the project gets
-                        // the same answer, but also for the project.
+                    Err(error) if error.kind() == ErrorKind::NotFound && !is_refused => {
+                        // The server does not have the file, though peers may have sent some chunks. A user
+                        // who has lost access to the project gets the same answer, but also for the project.
                         self.origin.project()?;
-                        absent.extend(wanted);
                     }
                     answer => answer?,
                 }
+                absent.extend((0..wanted.len()).filter(|at| !is_found[*at]).map(|at| wanted[at]));
             }
             ids = absent;
         }
