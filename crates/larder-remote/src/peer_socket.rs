@@ -84,8 +84,8 @@ impl SocketTask {
             if let Err(error) = served {
                 tracing::debug!(%error, "connection for peers lost");
                 pause = pause.max(error.retry_after().unwrap_or_default().min(REFUSED_PAUSE));
-                if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound) {
-                    // This device has lost access, or the server introduces none.
+                if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Unsupported) {
+                    // This device has lost access, the server introduces none, or a proxy has no WebSockets.
                     peers.adopt(connection, Vec::new());
                     pause = if retry.failures() > 1 { REFUSED_PAUSE } else { pause };
                 }
