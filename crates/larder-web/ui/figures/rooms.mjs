@@ -71,7 +71,7 @@ async function inRoom(host, megabytes, { hasChannels = true } = {}) {
     const page = await bens.open(await offer(anna, path));
     await button(page, "Download").waitFor();
     for (const one of [anna, page]) await one.evaluate(() => navigator.serviceWorker.ready.then(() => {}));
-    for (const one of [anna, page]) await stopRecording(one);
+    await stopRecording(anna);
     return { page, start: () => button(page, "Download").click() };
   }).finally(() => server.stop());
   if (hasChannels && measured.overLine > 0.5) throw new Error("the file has not taken the direct path");
