@@ -453,6 +453,9 @@ impl Sender<'_> {
             own.iter().rev().filter(|transfer| !has_failed(transfer) && !self.is_delivered(transfer))
         {
             let id = &transfer.transfer_id;
+            // Cancelling leaves a completed transfer as it is, and its receiver would wait for the hash.
+            let lacks_hash = transfer.status == RoomStatus::Completed && transfer.file_hash.is_none();
+            let why = why.or(lacks_hash.then_some("the sender has cancelled it"));
             let report = RoomReport { error: why.map(str::to_owned), ..RoomReport::default() };
             let _ = match why {
                 Some(_) if transfer.accepted => self.room.report(id, report).await,
