@@ -12,7 +12,7 @@ use crate::actor;
 use crate::cli::context::CliContext;
 use crate::cli::output::{count, size};
 use crate::cli::progress::Bar;
-use crate::cli::{interruption, output};
+use crate::cli::{escape, interruption, output};
 use crate::clock::tick;
 use crate::config::paths::config_directory;
 use crate::random;
@@ -98,7 +98,8 @@ impl Visit<'_> {
 
     /// Prints a line, or a line of JSON with the field `event`.
     fn print(&self, event: &RoomEvent<'_>) {
-        let print = |line: String, value| self.context.print(&line, &value);
+        // Names and reasons come from others, who must not add lines of their own.
+        let print = |line: String, value| self.context.print(&escape::line(&line), &value);
         match *event {
             RoomEvent::Offered { code, offer } => {
                 let link = self.server.link(code);
@@ -122,7 +123,7 @@ impl Visit<'_> {
                     "source": offer.source,
                     "note": note,
                 });
-                print(text, value);
+                self.context.print(&text, &value);
                 if !self.context.common.json && std::io::stdout().is_terminal() {
                     output::print(&link::qr_code(&code.link(&self.server.url, "")));
                 }
@@ -165,7 +166,7 @@ impl Visit<'_> {
 /// Returns the name and the size of what is offered.
 fn described(offer: &RoomTransfer) -> String {
     let files = if offer.file_count == 0 { String::new() } else { count(offer.file_count, "file") + ", " };
-    format!("{} ({files}{})", offer.filename, size(offer.file_size))
+    format!("{} ({files}{})", escape::line(&offer.filename), size(offer.file_size))
 }
 
 /// Returns the secret of this user. If it cannot be kept, each command is a new participant, which works too.
