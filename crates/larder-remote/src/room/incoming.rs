@@ -42,7 +42,8 @@ impl Contents {
     /// `Invalid` for a path that leads elsewhere or occurs twice, and for sizes that do not add up;
     /// `NameTooLong`.
     pub(super) fn new(name: &str, size_bytes: u64, mut files: Vec<RoomFile>) -> Result<Self> {
-        let name = Name::new(name)?;
+        // As browsers do. Otherwise a sender could add a `.profile` or `.ssh` to the receiver's home.
+        let name = Name::new(name).and_then(|_| Name::new(name.trim_start_matches('.')))?;
         let mut paths: Vec<String> = Vec::new();
         for RoomFile { path, size, .. } in &files {
             let names = path.strip_suffix('/').filter(|_| *size == 0).unwrap_or(path);

@@ -2,6 +2,7 @@
 
 use super::zipped::{Archive, ArchiveWriter};
 use super::{participant, refused};
+use crate::call::ApiCall;
 use crate::endpoint::Media;
 use crate::streamed::{PendingAnswer, StreamedCall};
 use crate::uploads::bytes_schema;
@@ -27,11 +28,12 @@ pub(crate) const MEDIA: &[Media] = &[(answer::BYTES, bytes_schema)];
 
 /// Answers with the content, or with a range of it.
 pub(crate) fn get(streamed: StreamedCall) -> PendingAnswer {
-    Box::pin(std::future::ready(download(&streamed)))
+    let StreamedCall { call, headers, method, lane, .. } = streamed;
+    // The plan of an archive takes a tenth of a second for the longest list.
+    Box::pin(async move { lane.call(move || download(&call, &headers, &method)).await })
 }
 
-fn download(streamed: &StreamedCall) -> Result<Response<Body>, Failure> {
-    let StreamedCall { call, headers, method, .. } = streamed;
+fn download(call: &ApiCall, headers: &HeaderMap, method: &Method) -> Result<Response<Body>, Failure> {
     let receiver = participant(call)?;
     let id = call.param("transfer_id");
     receiver.may_read(id).map_err(refused)?;

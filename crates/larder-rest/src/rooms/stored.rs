@@ -57,7 +57,13 @@ impl ProjectUser<'_> {
     /// # Errors
     /// 403 and 404 as for a share link; 400 for an empty folder; 413 for too many files.
     pub(super) fn offer(self, project: &str, mut offer: RoomOffer) -> Result<RoomTransfer, Failure> {
-        let entered = self.team.access().enter(self.by, project, ProjectAction::Share)?;
+        let entered = self.team.access().enter(self.by, project, ProjectAction::Read)?;
+        // Credentials that can read the files could also send them. So only the role decides, as for links.
+        if !self.team.access().lets_user(&self.by.user, entered.number, ProjectAction::Share)? {
+            return Err(
+                Error::denied(format!("only owners and editors offer files of {}", entered.name)).into()
+            );
+        }
         let path = path_of(offer.path.as_deref())?;
         let top = entered.drive.resolve(&path)?;
         let mut offered = OfferedFiles {

@@ -145,6 +145,8 @@ fn add_to_sum(sums: &mut Checksums, file: usize, at: u64, bytes: &[u8]) {
 
 impl Output<'_> {
     async fn add(&mut self, bytes: Bytes) {
+        // Records before the range wait for nothing, and may be many.
+        tokio::task::coop::consume_budget().await;
         let [from, to] = [self.range.start, self.range.end]
             .map(|edge| edge.saturating_sub(self.at).min(bytes.len() as u64) as usize);
         self.at += bytes.len() as u64;

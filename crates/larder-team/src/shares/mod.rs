@@ -83,8 +83,8 @@ impl ShareLinks {
         let entered = self.access.enter(by, project, ProjectAction::Share)?;
         let node = entered.drive.resolve(path)?;
         check_kind(node.kind, kind, path)?;
-        if is_parcel && (node.is_folder() || node.nlink > 1 || downloads.is_some_and(|count| count != 1)) {
-            return Err(Error::invalid("parcel: expected a file with one name, for one download"));
+        if is_parcel {
+            parcels::check(&node, *downloads, self.clock.now())?;
         }
         self.check_limits(kind, expires, *downloads, *files)?;
         // The commit expects both records: if the member leaves meanwhile, it fails, and no link remains.

@@ -5,7 +5,7 @@ use super::ShareLinks;
 use crate::access::ProjectAction;
 use crate::records::{BY_END, Precondition, RecordChanges, ShareLink, Versioned};
 use crate::retry;
-use larder_core::{Error, ErrorKind, Result, Role, Timestamp, existing};
+use larder_core::{Error, ErrorKind, Node, Result, Role, Timestamp, existing};
 use larder_drive::{Actor, Door};
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange, Unlink};
 use larder_store::{Durability, Expect, Op};
@@ -13,6 +13,18 @@ use std::time::Duration;
 
 /// How long a parcel waits unless its maker names an end, in nanoseconds.
 pub(super) const PARCEL_NS: i64 = 3600 * 1_000_000_000;
+
+/// Checks that a file can become a parcel. An older one was not uploaded for that, and may be the only copy.
+pub(super) fn check(file: &Node, downloads: Option<u64>, now: Timestamp) -> Result<()> {
+    if file.is_folder() || file.nlink > 1 || downloads.is_some_and(|count| count != 1) {
+        return Err(Error::invalid("parcel: expected a file with one name, for one download"));
+    }
+    if now.0.saturating_sub(file.btime.0) > PARCEL_NS {
+        let error = Error::invalid("parcel: the file is older than an hour, and would be deleted");
+        return Err(error.advise("make a parcel of a copy"));
+    }
+    Ok(())
+}
 
 impl ShareLinks {
     /// Ends a parcel now, because it was fetched or withdrawn. [`ShareLinks::remove_expired`] does the rest.

@@ -196,6 +196,7 @@ fn a_parcel_takes_its_file_with_it() {
     write(&drive, "c", 6).expect("the file is changed");
     store.clock.advance(3600 * SECOND);
     assert_eq!((remove_expired(), refusal(open(&team, &late))), (None, ErrorKind::NotFound));
+    assert_eq!(refusal(parcel("c")), ErrorKind::Invalid, "an old file");
     assert_eq!(["b", "c"].map(exists), [false, true], "a file that a user has changed stays");
     assert!(drive.history().all_deleted(None, 10).expect("the history is readable").entries.is_empty());
 }
