@@ -238,6 +238,7 @@ test("a guest drops a folder, and a member saves it in a project and sends it on
   await button(ben, "Save to a project …").click();
   await button(ben, "Save here").click();
   await shows(ben, "Saved in “home”");
+  await button(sender, "Stop offering Trip").click();
   await ben.getByRole("link", { name: "Open the folder" }).click();
 
   await button(ben, "More for Trip").click();
@@ -265,11 +266,8 @@ test("a file is left as a link, which works once", async () => {
   const started = guest.waitForEvent("download");
   await guest.getByRole("link", { name: "Note (2).txt" }).click();
   assert.equal(await readFile(await (await started).path(), "utf8"), "hello");
-  const notes = async () => {
-    const { items } = await (await server.send("GET", "/api/projects/home/files/")).json();
-    return items.map(({ name }) => name).filter((name) => name.startsWith("Note"));
-  };
-  await until(notes, ["Note.txt"]);
+  const isThere = (name) => server.send("HEAD", `/dav/home/${name}`).then(Boolean, () => false);
+  await until(() => Promise.all(["Note.txt", "Note (2).txt"].map(isThere)), [true, false]);
   assert.equal((await fetch(link)).ok, false);
 });
 
