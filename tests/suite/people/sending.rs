@@ -319,8 +319,7 @@ fn a_path_in_a_mount_is_offered_from_the_drive() {
         assert_eq!(fs::read(ben.path(name).join("letter")).expect("the file is read"), b"dear Ben");
         sender.succeeds();
     }
-    let mount = anna.place.mount().display().to_string();
-    anna.place.run(&["pause", &mount], LIMIT_S).ok();
+    anna.place.run(&["pause", "--up"], LIMIT_S).ok();
     anna.write("trip/letter", b"newer");
     let sender = Sender::start(&mut without_drive(&anna.place, &["send", "mount/trip"]));
     assert_eq!(sender.field("source"), "sender", "the server has an older version");
