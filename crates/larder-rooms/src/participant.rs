@@ -146,6 +146,11 @@ impl Participant {
 
     fn add_offer(&self, room: &mut Room, new: Transfer) -> Result<usize> {
         room.person(&self.id).ok_or_else(not_joined)?;
+        // Transfers can outlive their offer, and what concerns its id would concern them.
+        let mut of_others = room.transfers.iter().filter(|old| old.entry.sender_id != self.id);
+        if of_others.any(|old| old.entry.offer_id == new.entry.offer_id) {
+            return Err(Error::exists("transfer_id: another offer has this id"));
+        }
         if let Some(receiver) = &new.entry.receiver_id {
             if *receiver == self.id || room.person(receiver).is_none() {
                 return Err(Error::invalid("receiver_id: expected another participant of the room"));

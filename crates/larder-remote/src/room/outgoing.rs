@@ -174,7 +174,8 @@ impl Listing {
             return Ok(());
         }
         let source = Source { path: path.to_owned(), stamp: Stamp::default() };
-        self.push(RoomFile { path: folder, ..RoomFile::default() }, source)
+        let modified_ms = Some(found.mtime().saturating_mul(1000));
+        self.push(RoomFile { path: folder, modified_ms, ..RoomFile::default() }, source)
     }
 
     fn push(&mut self, file: RoomFile, source: Source) -> Result<()> {

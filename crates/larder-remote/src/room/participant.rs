@@ -7,12 +7,13 @@ use super::code::{RoomCode, RoomKeys};
 use crate::connection::{ApiClient, ApiRequest, JSON, Purpose, ResponseHead};
 use crate::news_stream::{Socket, socket, upgrade_fields};
 use crate::response_timeout::RESPONSE_TIMEOUT;
+use crate::tls::DistrustedCertificate;
 use crate::transfer::TransferParts;
 use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use http::{HeaderName, Method, StatusCode, header};
 use larder_core::percent::encoded;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::maintenance::TaskProgress;
 use larder_messages::{
     JoinedRoom, NewRoom, ROOM_TOKEN_HEADER, RoomEntry, RoomJoin, RoomMessage, RoomParticipant, RoomReport,
@@ -232,6 +233,13 @@ impl<'a> Participant<'a> {
         let join = RoomJoin { proof: self.keys.proof.clone(), name: self.settings.name.to_owned() };
         let joined = self.call(Method::POST, "/join", json(&join)).await;
         let JoinedRoom { token, .. } = joined.map_err(|error| match error.kind() {
+            _ if let Some(shown) = DistrustedCertificate::from_error(&error) => {
+                let digits = hex::digits(&shown.fingerprint);
+                error.advise(format!(
+                    "if `larder status` on the server's machine shows this fingerprint, put \
+                     `?certificate={digits}` before the # of the link"
+                ))
+            }
             ErrorKind::NotFound | ErrorKind::Denied if self.has_joined.get() => {
                 Error::unavailable("the room is not open").advise("ask the sender whether it has ended")
             }

@@ -143,7 +143,7 @@ test("a guest with a phone gets a folder with one tap", async () => {
   const phone = await open(plain(link), { size: "phone", scheme: "dark" });
   await phone.evaluate(() => addEventListener("click", ({ isTrusted }) => (window.taps += isTrusted), true));
   await phone.evaluate(() => (window.taps = 0));
-  await shows(phone, "4 files · 2.5 MB · from anna");
+  await shows(phone, "4 items · 2.5 MB · from anna");
   await assertAccessible(phone);
   const { y, height } = await button(phone, "Download as zip").boundingBox();
   assert.ok(y + height < phone.viewportSize().height, "it needs no scrolling");

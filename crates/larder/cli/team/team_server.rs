@@ -103,7 +103,7 @@ enum ServerLocation {
 
 /// Returns a note about a `link` that people elsewhere may not be able to open.
 pub(super) fn note_on(link: &str) -> Option<&'static str> {
-    let note = "the link opens on this machine only: for others, the server needs --listen or --public-url";
+    let note = "the link opens on this machine only: for others, start `larder up --listen 0.0.0.0`";
     let address: http::Uri = link.parse().ok()?;
     if is_this_machine(address.host()?) { Some(note) } else { note_on_name(link) }
 }

@@ -81,7 +81,7 @@ export function Invitation() {
           </For>
         </p>
         <QrCode text={link()} label={texts().qr} />
-        <p class="dim small">{texts().how(page.replace(/^https:\/\//, ""))}</p>
+        <p class="dim small">{texts().how(page)}</p>
         <div class="row wrap">
           <CopyButton name={texts().link} text={link()} isMain />
           <CopyButton name={texts().command} text={`larder receive '${link()}'`} />

@@ -26,7 +26,7 @@ const listedMax = 100;
 
 const texts = words({
   en: {
-    files: (n: number) => (n === 1 ? "1 file" : `${number(n)} files`),
+    files: (n: number) => (n === 1 ? "1 item" : `${number(n)} items`),
     from: (name: string) => `from ${name}`,
     to: (name: string) => `for ${name}`,
     all: "for all",
@@ -55,7 +55,7 @@ const texts = words({
     plain: "Without HTTPS, so could others in the network.",
   },
   de: {
-    files: (n) => (n === 1 ? "1 Datei" : `${number(n)} Dateien`),
+    files: (n) => (n === 1 ? "1 Element" : `${number(n)} Elemente`),
     from: (name) => `von ${name}`,
     to: (name) => `für ${name}`,
     all: "für alle",

@@ -103,7 +103,7 @@ impl Visit<'_> {
         match *event {
             RoomEvent::Offered { code, offer } => {
                 let link = self.server.link(code);
-                let note = super::team_server::note_on(&link);
+                let note = super::team_server::note_on(&link).or_else(|| link::note_on_certificate(&link));
                 let mut text = format!("Offering {}\n\n  Code  {code}\n  Link  {link}\n\n", described(offer));
                 text += &format!("Open the link in a browser, or run:\n  larder receive '{link}'\n");
                 text += &format!("Where this server is known:\n  larder receive {code}");
