@@ -9286,7 +9286,10 @@ export interface operations {
     };
     get_api_rooms_room_id_file_transfer_transfer_id_content: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Returns several files that are not sealed as one archive. */
+                as?: "zip";
+            };
             header?: never;
             path: {
                 room_id: string;
