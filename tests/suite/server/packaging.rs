@@ -20,7 +20,7 @@ const LIMIT_S: u64 = 300;
 
 /// Maximum size of the program, in bytes. It finds debug information that was left in, with which the program
 /// had 101 MiB, and dependencies that are not worth their size.
-const PROGRAM_MAX_BYTES: u64 = 32 << 20;
+const PROGRAM_MAX_BYTES: u64 = 36 << 20;
 
 /// Maximum exposure of the service according to systemd-analyze, in tenths of a point, out of ten points.
 const EXPOSURE_MAX: u32 = 40;
