@@ -1,8 +1,9 @@
 //! The code of a room, and the keys and signatures that come from it. Only the proof may reach the server.
 //! Source: `docs/design/room-keys.md`.
 
+use super::cipher::PieceCipher;
 use argon2::{Algorithm, Argon2, Params, Version};
-use larder_core::{Error, Result, Sealer, hex};
+use larder_core::{Error, Result, hex};
 use larder_messages::RoomFile;
 use std::fmt;
 use std::str::FromStr;
@@ -93,7 +94,7 @@ pub(super) enum Statement<'a> {
 pub(super) struct RoomKeys {
     /// What the server gets, in hexadecimal digits.
     pub(super) proof: String,
-    pub(super) sealer: Sealer,
+    pub(super) cipher: PieceCipher,
     signatures: [u8; 32],
 }
 
@@ -111,7 +112,7 @@ impl RoomKeys {
             .map_err(|e| Error::unavailable("deriving the key of the room").with_source(e.to_string()))?;
         Ok(Self {
             proof: hex::digits(&blake3::derive_key("larder 2026 join a room", &key)),
-            sealer: Sealer::new(&blake3::derive_key("larder 2026 pieces of a room", &key)),
+            cipher: PieceCipher(blake3::derive_key("larder 2026 pieces of a room", &key)),
             signatures: blake3::derive_key("larder 2026 signatures of a room", &key),
         })
     }

@@ -383,11 +383,8 @@ impl Receiver<'_> {
             let keys = self.room.keys.clone();
             let incoming = incoming.clone();
             let storing = on_disk(move || {
-                let plain = if pieces.sealed {
-                    keys.sealer.open_in_place(&context, &mut piece)
-                } else {
-                    Some(&piece[..])
-                };
+                let plain =
+                    if pieces.sealed { keys.cipher.open(&context, &mut piece) } else { Some(&piece[..]) };
                 plain.map_or(Ok(false), |plain| incoming.lock().write(range.start, plain).map(|()| true))
             });
             self.received_bytes.set(self.received_bytes.get() + (range.end - range.start));

@@ -3,6 +3,7 @@
 //!
 //! See `docs/decisions/0540-a-sender-stays-until-one-receiver-has-everything.md`.
 
+use super::cipher::SALT_BYTES;
 use super::code::{RoomCode, Statement, piece_context};
 use super::outgoing::SentFiles;
 use super::participant::{
@@ -12,7 +13,7 @@ use super::participant::{
 use crate::ApiClient;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Method, header};
-use larder_core::{Error, ErrorKind, Result, Sealer, hex};
+use larder_core::{Error, ErrorKind, Result, hex};
 use larder_messages::{
     ROOM_CHUNK_BYTES, ROOM_NO_ACTIVITY, RoomOffer, RoomPieces, RoomReport, RoomStatus, RoomTransfer,
 };
@@ -385,11 +386,11 @@ impl Sender<'_> {
         let body = on_disk(move || {
             let length = (range.end - range.start) as usize;
             let mut body = vec![0; length + pieces.seal_bytes() as usize];
-            let (nonce, rest) = body.split_at_mut(if sealed { Sealer::NONCE_BYTES } else { 0 });
+            let (salt, rest) = body.split_at_mut(if sealed { SALT_BYTES } else { 0 });
             content.read(range.start, &mut rest[..length])?;
             if sealed {
-                random(nonce);
-                keys.sealer.seal_in_place(&piece_context(&transfer.offer_id, first_chunk), &mut body);
+                random(salt);
+                keys.cipher.seal(&piece_context(&transfer.offer_id, first_chunk), &mut body);
             }
             Ok(body)
         });
