@@ -40,6 +40,8 @@ use std::time::Duration;
 pub const SWEEP_PAUSE: Duration = Duration::from_millis(500);
 /// The most rooms that one user has open.
 const ROOMS_PER_USER: usize = 10;
+/// A room that has been empty for this time gives way to another one of its creator. A reload is shorter.
+const GIVES_WAY_AFTER: Duration = Duration::from_secs(5);
 
 /// The limits that an operator can set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,6 +143,9 @@ impl Rooms {
             return Err(Error::invalid("proof: expected 16 to 128 letters"));
         }
         let proof = blake3::hash(new.proof.as_bytes());
+        if self.room(&new.room_id).is_none() {
+            self.end_one_of(&creator.name);
+        }
         let mut rooms = self.rooms.lock();
         let room = match rooms.get(&new.room_id) {
             // Other users get no answer about the proof, because their attempts are not counted here.
@@ -148,7 +153,7 @@ impl Rooms {
             Some(_) => return Err(Error::exists("another room has this number").advise("choose another")),
             None if rooms.values().filter(|open| open.creator == creator.name).count() >= ROOMS_PER_USER => {
                 let what = format!("user {} already has {ROOMS_PER_USER} rooms open", creator.name);
-                return Err(too_many(what).advise("end one, or wait: an empty room ends after 10 minutes"));
+                return Err(too_many(what).advise("end one, or close its page"));
             }
             None => {
                 let name = creator.name.clone();
@@ -159,6 +164,20 @@ impl Rooms {
         };
         drop(rooms);
         room.lock().renew()
+    }
+
+    /// Ends the room of a user that has been empty longest, if the user may not have more.
+    fn end_one_of(&self, user: &str) {
+        let rooms = self.rooms.lock();
+        let own = rooms.iter().filter(|(_, open)| open.creator == user);
+        let own: Vec<_> = own.map(|(id, open)| (id.clone(), open.room.clone())).collect();
+        drop(rooms);
+        let emptiest = own.iter().map(|(id, room)| (room.lock().empty_time(), id)).max();
+        if let Some((_, id)) =
+            emptiest.filter(|(time, _)| own.len() >= ROOMS_PER_USER && *time >= GIVES_WAY_AFTER)
+        {
+            self.end(id);
+        }
     }
 
     /// Returns the user who has opened a room, or `None` if it is not open.

@@ -341,6 +341,11 @@ impl Room {
         is_read || (now.since(self.opened.tick) < LIFETIME && now.since(self.used_at) < EMPTY_MAX)
     }
 
+    /// Returns for how long it has had no socket, no reader, and no offer that stays.
+    pub(crate) fn empty_time(&self) -> Duration {
+        self.now().tick.since(self.used_at)
+    }
+
     /// Cancels all transfers, and closes all sockets.
     pub(crate) fn end(&mut self) {
         self.transfers.iter_mut().for_each(|transfer| transfer.cancel(Some("the room has ended".to_owned())));

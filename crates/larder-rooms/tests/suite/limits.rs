@@ -193,6 +193,21 @@ fn a_room_ends_after_a_day_or_ten_empty_minutes() {
 }
 
 #[test]
+fn an_empty_room_gives_way_to_the_eleventh() {
+    let (server, _anna, _ben) = Server::with_two(RoomLimits::default());
+    let name = server.rooms.creator(ROOM).expect("the room is open");
+    let creator = RoomUser { name, check: AccountCheck::default() };
+    for number in 2..=10 {
+        server.pass_ms(10);
+        server.open(&number.to_string(), creator.clone()).expect("the room opens");
+    }
+    assert_eq!(kind(server.open("11", creator.clone())), RateLimited);
+    server.pass_ms(5000);
+    server.open("11", creator).expect("the room opens");
+    assert_eq!([ROOM, "2", "3"].map(|id| server.rooms.creator(id).is_some()), [true, false, true]);
+}
+
+#[test]
 fn a_user_who_loses_access_loses_place_and_rooms() {
     let (server, mut anna, _) = Server::with_two(RoomLimits::default());
     let has_access = Arc::new(AtomicBool::new(true));
