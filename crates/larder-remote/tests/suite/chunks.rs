@@ -45,7 +45,7 @@ fn serve(listener: &TcpListener, responses: &[Vec<u8>]) {
 }
 
 /// Does the same, and returns the queries of the requests.
-pub(crate) fn answered(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
+fn answered(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
     let (mut peer, _) = listener.accept().expect("client connects");
     let mut queries = Vec::new();
     for response in responses {

@@ -1,6 +1,6 @@
 //! What happens if a peer sends anything but the chunks: the reader gets them from the server.
 
-use crate::chunks::{IDS, answered, asked, fetch, response, with_attempts, with_server};
+use crate::chunks::{IDS, asked, fetch, response, with_attempts, with_server};
 use bytes::Bytes;
 use larder_core::hex;
 use larder_drive::Clock;
@@ -11,7 +11,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -85,11 +85,30 @@ fn send_slowly(peer: &mut dyn Write) {
     }
 }
 
+/// Has the first chunk and lacks the second. A server that is not measured is asked for one at a time.
+fn serve_both(listener: TcpListener) {
+    let mut answered = 0;
+    while answered < IDS.len() {
+        let mut client = BufReader::new(listener.accept().expect("the reader connects").0);
+        let head = (&mut client).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+        let length = head.filter_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok()).last();
+        let mut ids = vec![0; length.expect("the request has a body")];
+        client.read_exact(&mut ids).expect("the request is read");
+        let frames =
+            ids.chunks(32).map(|id| if id == IDS[0].0 { &b"\x05\0\0\0hello"[..] } else { &[0xff; 4] });
+        let frames: Vec<&[u8]> = frames.collect();
+        answered += frames.len();
+        let body = frames.concat();
+        let head = "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nConnection: close";
+        let head = format!("{head}\r\nContent-Length: {}\r\n\r\n", body.len());
+        client.get_mut().write_all(&[head.as_bytes(), &body].concat()).expect("the reader takes it");
+    }
+}
+
 /// Fetches chunks with a peer from which it gets none. Returns what the reader says about that peer.
 fn fetch_past_peer(address: SocketAddr, fingerprint: &str) -> Option<String> {
     let mut trouble = None;
-    let serving = |listener: TcpListener| drop(answered(&listener, &[response(b"hello", false)]));
-    with_server(serving, |origin| {
+    with_server(serve_both, |origin| {
         introduce(origin, address, fingerprint, 0);
         assert_eq!(fetch(origin).expect("the server answers"), [Some(Bytes::from("hello")), None]);
         let mut status = origin.peers().status();
