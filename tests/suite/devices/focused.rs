@@ -6,6 +6,7 @@
 use crate::support::remote::{MIB, World};
 use crate::support::server::{Place, Server};
 use crate::support::soon;
+use larder_core::hex;
 use larder_testkit::number;
 use serde_json::{Value, json};
 use std::fs;
@@ -34,15 +35,18 @@ impl Pair {
     /// Puts files on the server and into the cache of the giver. Returns once the taker has a summary with
     /// them, and leaves its way to the server cut.
     fn give(&self, files: &[(&str, &[u8])]) {
-        let marker = self.world.random_bytes(100);
-        for (name, body) in files.iter().copied().chain([("marker", &marker[..])]) {
+        // An older summary may claim one of them, but hardly all.
+        let markers = [(); 3].map(|()| hex::digits(&self.world.random_bytes(16)));
+        let marked = markers.iter().map(|marker| (marker.as_str(), marker.as_bytes()));
+        for (name, body) in files.iter().copied().chain(marked) {
             self.world.put(name, body);
             self.await_file(&self.giver, name, body.len());
             assert!(fs::read(self.giver.mount().join(name)).is_ok_and(|read| read == body));
             self.await_file(&self.world.device, name, body.len());
         }
         self.world.proxy.redirect(None);
-        assert!(soon(|| self.world.read("marker").is_ok()), "{}", self.world.device.log());
+        let are_read = || markers.iter().all(|marker| self.world.read(marker).is_ok());
+        assert!(soon(are_read), "{}", self.world.device.log());
     }
 
     fn reconnect(&self) {
@@ -199,9 +203,10 @@ fn a_cancelled_focused_sync_keeps_what_has_arrived() {
 fn the_last_percent_takes_three_round_trips() {
     let Some(pair) = Pair::new() else { return };
     let mut body = pair.world.random_bytes(number("LARDER_FOCUS_MIB", 96) * MIB);
-    pair.world.put("disk", &body);
-    pair.await_file(&pair.world.device, "disk", body.len());
-    assert!(pair.world.read("disk").expect("the file is read") == body);
+    // From the peer: a server on this machine that was just measured would be the faster source later.
+    pair.give(&[("disk", &body)]);
+    assert!(soon(|| pair.world.read("disk").is_ok_and(|read| read == body)));
+    pair.reconnect();
     // One chunk in a hundred changes, and the length, so that devices show which version they have.
     (0..body.len()).step_by(32 << 20).skip(1).for_each(|at| body[at] ^= 1);
     body.push(0);
