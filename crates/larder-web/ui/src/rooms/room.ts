@@ -134,18 +134,23 @@ function connect(own: Room) {
   const opened = new WebSocket(`${location.origin.replace(/^http/, "ws")}${base}${ofRoom(own, "ws")}`);
   socket = opened;
   opened.onmessage = ({ data }) => socket === opened && take(JSON.parse(data));
-  opened.onclose = () => socket === opened && void reconnect(own);
+  opened.onclose = ({ code }) => socket === opened && void reconnect(own, code);
 }
 
 // A socket notices a lost network only after minutes.
 addEventListener("offline", () => socket?.dispatchEvent(new Event("close")));
 
-async function reconnect(own: Room) {
+async function reconnect(own: Room, closeCode?: number) {
   const last = socket;
   socket = undefined;
   last?.close();
   setConnection("lost");
-  for (let wait = retryMin, tries = 1; tries > 0; wait = Math.min(wait * 2, retryMax)) {
+  // 1000 says that the room has ended. After a restart of the server, its creator may come back later.
+  for (
+    let wait = retryMin, tries = closeCode === 1000 ? 1 : missesMax;
+    tries > 0;
+    wait = Math.min(wait * 2, retryMax)
+  ) {
     await new Promise((resolve) => setTimeout(resolve, wait));
     if (room() !== own) return;
     const problem = await join(own).then(
