@@ -328,7 +328,7 @@ pub enum RoomMessage {
     Unknown,
 }
 
-/// The fields that messages from participants have beside those of the call that they replace.
+/// The common fields of a message from a participant. Its other fields depend on its type.
 ///
 /// | `type` | other fields |
 /// |---|---|

@@ -311,7 +311,7 @@ impl Room {
         }
     }
 
-    /// Returns the check of the creator, and those of the participants who are users, with their ids.
+    /// Returns the creator's account check, and the id and check of each participant who has an account.
     pub(crate) fn checks(&self) -> (AccountCheck, Vec<(String, AccountCheck)>) {
         let users = self.people.iter().filter_map(|p| Some((p.id.clone(), p.user.as_ref()?.check.clone())));
         (self.creator.check.clone(), users.collect())

@@ -102,8 +102,8 @@ impl Downloads {
         Body::from_stream(try_unfold((body, Some(count)), next))
     }
 
-    /// Returns a body that calls `end` with its last bytes, if its client then has had as many as the file
-    /// has, in this response and in others. `headers` are those of the response.
+    /// Returns a body that calls `end` once its client has been sent the whole file. Bytes of earlier
+    /// responses count, too. `headers` are the headers of this response.
     pub(crate) fn until_whole(
         self: Arc<Self>,
         body: Body,

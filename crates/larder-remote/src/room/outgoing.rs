@@ -24,7 +24,7 @@ pub struct SentFiles {
     pub left_out: Vec<PathBuf>,
     sources: Vec<Source>,
     layout: Layout,
-    /// Has the content from its start, as far as it was read.
+    /// The hash of the content that was read so far.
     hasher: Mutex<blake3::Hasher>,
 }
 
