@@ -1,0 +1,1 @@
+//! Clients of the engines that a drive can grow on: S3 stores and PostgreSQL.
