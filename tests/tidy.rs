@@ -32,7 +32,7 @@ const FN_NAME_MAX: usize = 60;
 const FOLDER_FILES_MAX: usize = 20;
 
 /// Ranks of the crates. A crate may use only crates of lower ranks.
-const RANKS: [(&str, u8); 21] = [
+const RANKS: [(&str, u8); 22] = [
     ("larder-core", 0),
     ("larder-gate", 1),
     ("larder-pages", 1),
@@ -41,6 +41,7 @@ const RANKS: [(&str, u8); 21] = [
     ("larder-store", 1),
     ("larder-thumbnails", 1),
     ("larder-drive", 2),
+    ("larder-engines", 2),
     ("larder-messages", 2),
     ("larder-rooms", 3),
     ("larder-sync", 3),

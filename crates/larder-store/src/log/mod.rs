@@ -19,6 +19,7 @@ mod appender;
 mod bodies;
 mod checkpoint;
 mod codec;
+pub mod copy;
 mod disk;
 mod engine;
 mod feed;
