@@ -4,6 +4,7 @@
 mod fuzz;
 pub mod log;
 pub mod million;
+pub mod objects;
 mod random;
 mod served_chunks;
 mod server;
