@@ -1,6 +1,7 @@
 //! Code that the tests of several crates share. Other crates depend on it for their tests only. It uses no
 //! crate above `larder-store`: the tests of that crate would have to compile it too.
 
+pub mod bucket;
 mod fuzz;
 pub mod log;
 pub mod million;

@@ -1,0 +1,104 @@
+//! Runs Garage as a single node that syncs what it acknowledges.
+
+use super::{Bucket, Engine, free_address};
+use std::io::{BufRead, BufReader};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// How long a start may take on a busy machine.
+const START: Duration = Duration::from_secs(60);
+/// How often a start is checked.
+const LOOK: Duration = Duration::from_millis(20);
+/// Runs the server, prints its process id, and kills it when standard input ends. That also happens when the
+/// test dies.
+const KEEPER: &str = "trap '' INT TERM HUP; garage -c garage.toml server >>log 2>&1 & echo $!; read _; \
+                      kill -9 $!; wait";
+
+pub(super) struct Garage {
+    address: SocketAddr,
+    folder: TempDir,
+    /// The shell that runs [`KEEPER`], and the process id of the server.
+    running: Option<(Child, String)>,
+}
+
+impl Garage {
+    pub(super) fn is_installed() -> bool {
+        Command::new("garage").arg("--version").output().is_ok_and(|output| output.status.success())
+    }
+
+    /// Starts a new store, and makes its bucket and key.
+    pub(super) fn new(address: SocketAddr) -> Self {
+        let folder = TempDir::with_prefix("garage-").expect("a temporary folder can be made");
+        let rpc = free_address(Ipv4Addr::LOCALHOST.into());
+        // Sealed objects do not compress.
+        let settings = format!(
+            "metadata_dir = 'meta'\ndata_dir = 'data'\nmetadata_fsync = true\ndata_fsync = true\n\
+             replication_factor = 1\ncompression_level = 'none'\n\
+             rpc_bind_addr = '{rpc}'\nrpc_public_addr = '{rpc}'\nrpc_secret = '{}'\n\
+             [s3_api]\ns3_region = '{}'\napi_bind_addr = '{address}'\n",
+            "1".repeat(64),
+            Bucket::REGION,
+        );
+        std::fs::write(folder.path().join("garage.toml"), settings).expect("the folder can be written");
+        let mut garage = Self { address, folder, running: None };
+        garage.start();
+        let node = garage.run("node id -q");
+        garage.run(&format!("layout assign -z here -c 1T {}", node.split('@').next().unwrap_or_default()));
+        garage.run("layout apply --version 1");
+        garage.run(&format!("key import --yes {} {}", Bucket::KEY_ID, Bucket::SECRET));
+        garage.run(&format!("bucket create {}", Bucket::NAME));
+        garage.run(&format!("bucket allow --read --write {} --key {}", Bucket::NAME, Bucket::KEY_ID));
+        garage
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new("garage");
+        command.current_dir(&self.folder).args(["-c", "garage.toml"]).args(words.split(' '));
+        command
+    }
+
+    /// Runs a command of Garage, and returns what it prints.
+    fn run(&self, words: &str) -> String {
+        let output = self.command(words).output().expect("garage is installed");
+        assert!(output.status.success(), "garage {words}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn answers(&self) -> bool {
+        TcpStream::connect(self.address).is_ok()
+            && self.command("status").output().is_ok_and(|output| output.status.success())
+    }
+}
+
+impl Engine for Garage {
+    fn start(&mut self) {
+        let mut keeper = Command::new("sh");
+        keeper.args(["-c", KEEPER]).current_dir(&self.folder).env("RUST_LOG", "warn");
+        keeper.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let (keeper, id) = self.running.insert((keeper.spawn().expect("a shell starts"), String::new()));
+        let output = keeper.stdout.take().expect("the output is a pipe");
+        BufReader::new(output).read_line(id).expect("the shell prints the process id");
+        let started = Instant::now();
+        while !self.answers() {
+            let log = self.folder.path().join("log");
+            assert!(started.elapsed() < START, "garage does not start: {:?}", std::fs::read_to_string(log));
+            std::thread::park_timeout(LOOK);
+        }
+    }
+
+    fn kill(&mut self) {
+        if let Some((mut keeper, _)) = self.running.take() {
+            // This closes its input first.
+            keeper.wait().expect("the shell is a child");
+        }
+    }
+
+    fn set_paused(&mut self, is_paused: bool) {
+        let Some((_, id)) = &self.running else { return };
+        let signal = if is_paused { "STOP" } else { "CONT" };
+        let sent = Command::new("sh").args(["-c", &format!("kill -{signal} {id}")]).status();
+        assert!(sent.is_ok_and(|status| status.success()), "garage has ended by itself");
+    }
+}
