@@ -1,1 +1,3 @@
 //! Clients of the engines that a drive can grow on: S3 stores and PostgreSQL.
+
+pub mod s3;

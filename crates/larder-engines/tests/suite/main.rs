@@ -1,0 +1,3 @@
+//! Tests the clients against their engines, and against engines that misbehave.
+
+mod s3;

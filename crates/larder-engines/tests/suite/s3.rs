@@ -1,0 +1,270 @@
+//! Tests the S3 client against Garage, the store in memory, and literal answers.
+
+use bytes::Bytes;
+use larder_core::stop::Stop;
+use larder_core::{Error, ErrorKind};
+use larder_engines::s3::{S3, S3Credentials};
+use larder_store::log::copy::Objects;
+use larder_testkit::Random;
+use larder_testkit::bucket::Bucket;
+use larder_testkit::objects::{Faults, MemoryObjects};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+fn client_with(url: &str, id: &str, secret: &str) -> S3 {
+    let credentials = S3Credentials { id: id.into(), secret: secret.into(), session_token: None };
+    S3::new(&url.parse().expect("the URL is valid"), credentials).expect("the client starts")
+}
+
+fn client(url: &str) -> S3 {
+    client_with(url, Bucket::KEY_ID, Bucket::SECRET)
+}
+
+fn in_memory() -> Bucket {
+    Bucket::in_memory(Ipv4Addr::LOCALHOST.into(), MemoryObjects::new())
+}
+
+fn both_stores() -> [Bucket; 2] {
+    [Bucket::start(), in_memory()]
+}
+
+fn explained(error: &Error) -> String {
+    format!("{error}: {}", error.hint().unwrap_or_default())
+}
+
+/// Passes each connection to `serve`, one after the other.
+fn listen(serve: impl Fn(TcpStream) -> io::Result<()> + Send + 'static) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = listener.local_addr().expect("the address is bound");
+    std::thread::spawn(move || listener.incoming().for_each(|stream| drop(stream.and_then(&serve))));
+    address
+}
+
+/// Reads the head of a request without a body, and sends `answer`.
+fn answer(stream: &mut (impl Read + Write), answer: &str) -> io::Result<()> {
+    let mut lines = BufReader::new(&mut *stream).lines();
+    while !lines.next().ok_or(io::ErrorKind::UnexpectedEof)??.is_empty() {}
+    stream.write_all(answer.as_bytes())
+}
+
+/// Returns a client of a store that always sends `text`.
+fn answered_with(text: &'static str) -> S3 {
+    client(&Bucket::url_at(listen(move |mut stream| answer(&mut stream, text)), ""))
+}
+
+/// Returns the address of a line to `store`. `on_the_way` gets the bytes of both directions.
+fn line_to(store: SocketAddr, on_the_way: fn(&mut [u8])) -> SocketAddr {
+    listen(move |near| {
+        let far = TcpStream::connect(store)?;
+        for (mut from, mut to) in [(near.try_clone()?, far.try_clone()?), (far, near)] {
+            std::thread::spawn(move || {
+                let mut buffer = vec![0; 64 << 10];
+                while let Ok(length @ 1..) = from.read(&mut buffer) {
+                    on_the_way(&mut buffer[..length]);
+                    let _ = to.write_all(&buffer[..length]);
+                }
+                to.shutdown(std::net::Shutdown::Write)
+            });
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn objects_are_stored_read_in_parts_and_deleted() -> larder_core::Result<()> {
+    let body = Bytes::from(Random::seeded().bytes(3 << 20));
+    for bucket in both_stores() {
+        let s3 = client(&bucket.url("a drive/\u{e9}+"));
+        assert_eq!(s3.get("log/1", None)?, None);
+        assert_eq!(s3.get("log/1", Some(0..1))?, None);
+        s3.put("log/1", body.clone())?;
+        assert!(s3.get("log/1", None)? == Some(body.clone()));
+        assert!(s3.get("log/1", Some(5..2_000_000))? == Some(body.slice(5..2_000_000)));
+        assert!(s3.get("log/1", Some(3_000_000..4_000_000))? == Some(body.slice(3_000_000..)));
+        assert_eq!(s3.get("log/1", Some(4_000_000..4_000_001))?, Some(Bytes::new()));
+        assert_eq!(client(&bucket.url("other")).get("log/1", None)?, None);
+        s3.put("log/1", Bytes::new())?;
+        assert_eq!(s3.get("log/1", None)?, Some(Bytes::new()));
+        s3.delete("log/1")?;
+        s3.delete("log/1")?;
+        assert_eq!(s3.get("log/1", None)?, None);
+    }
+    Ok(())
+}
+
+#[test]
+fn wrong_settings_are_named_and_never_look_like_no_object() {
+    for bucket in both_stores() {
+        let url = bucket.url("p");
+        let mut cases = vec![
+            (client(&url.replace(Bucket::NAME, "other")), "does not exist"),
+            (client(&url.replace(Bucket::REGION, "mars")), "set region=garage"),
+            (client_with(&url, "GK000000000000000000000000", Bucket::SECRET), "AWS_ACCESS_KEY_ID"),
+        ];
+        if bucket.objects().is_none() {
+            cases.push((client_with(&url, Bucket::KEY_ID, "wrong"), "AWS_SECRET_ACCESS_KEY"));
+        }
+        for (s3, expected) in cases {
+            for result in [s3.get("a", None).map(drop), s3.put("a", "text".into()), s3.delete("a")] {
+                let error = result.expect_err(expected);
+                let text = explained(&error);
+                assert!(text.contains(expected) && !text.contains("X-Amz"), "{text}");
+                assert_eq!(error.kind() == ErrorKind::Denied, expected.starts_with("AWS"), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_store_that_was_killed_or_paused_is_used_again() -> larder_core::Result<()> {
+    for bucket in both_stores() {
+        let s3 = client(&bucket.url("p"));
+        s3.put("a", "text".into())?;
+        bucket.kill();
+        assert_eq!(s3.get("a", None).expect_err("the store is down").kind(), ErrorKind::Unavailable);
+        bucket.restart();
+        assert_eq!(s3.get("a", None)?, Some("text".into()));
+        bucket.pause();
+        let impatient = client(&bucket.url("p")).with_stall(Duration::from_millis(200));
+        for result in [impatient.get("a", None).map(drop), impatient.put("b", vec![0; 16 << 20].into())] {
+            assert!(explained(&result.expect_err("the store is paused")).contains("does not answer"));
+        }
+        bucket.resume();
+        assert_eq!(s3.get("a", None)?, Some("text".into()));
+    }
+    Ok(())
+}
+
+#[test]
+fn passing_faults_are_retried_a_few_times() {
+    let bucket = in_memory();
+    let objects = bucket.objects().expect("the store is in memory");
+    let s3 = client(&bucket.url(""));
+    let calls = AtomicU32::new(0);
+    objects.set_hook(move |_, _| match calls.fetch_add(1, Ordering::Relaxed) {
+        0 | 1 => Err(Error::unavailable("busy")),
+        _ => Ok(()),
+    });
+    s3.put("a", "text".into()).expect("the third request succeeds");
+    objects.set_faults(0, Faults { busy: 1, ..Faults::default() });
+    assert_eq!(s3.get("a", None).expect_err("the store stays busy").kind(), ErrorKind::Unavailable);
+    assert_eq!(objects.counts().gets, 4);
+}
+
+#[test]
+fn a_call_that_waits_can_be_cancelled() {
+    let stop = Stop::new();
+    let flag = stop.clone();
+    let address = listen(move |mut stream| {
+        flag.set();
+        io::copy(&mut stream, &mut io::sink()).map(drop)
+    });
+    let s3 = client(&Bucket::url_at(address, "")).with_stall(Duration::from_secs(3600));
+    let error = stop.during(|| s3.get("a", None)).expect_err("the store never answers");
+    assert!(error.to_string().contains("cancelled"), "{error}");
+}
+
+#[test]
+fn a_slow_line_is_not_a_stall() -> larder_core::Result<()> {
+    let bucket = in_memory();
+    // 4 MB/s at most, so that each direction takes twice as long as a stall.
+    let line = line_to(bucket.address(), |_| std::thread::park_timeout(Duration::from_millis(16)));
+    let s3 = client(&Bucket::url_at(line, "")).with_stall(Duration::from_secs(2));
+    s3.put("a", vec![7; 16 << 20].into())?;
+    assert_eq!(s3.get("a", None)?.map(|body| body.len()), Some(16 << 20));
+    Ok(())
+}
+
+#[test]
+fn the_store_refuses_an_upload_that_was_changed_on_the_way() {
+    let bucket = Bucket::start();
+    if bucket.objects().is_some() {
+        return println!("skipped: only Garage checks uploads");
+    }
+    let line = line_to(bucket.address(), |bytes| {
+        bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = 1)
+    });
+    let error = client(&Bucket::url_at(line, "")).put("a", vec![0; 100_000].into()).expect_err("it differs");
+    assert!(error.to_string().contains("Digest"), "{error}");
+    assert_eq!(client(&bucket.url("")).get("a", None).expect("the store answers"), None);
+}
+
+#[test]
+fn a_store_may_ignore_ranges() -> larder_core::Result<()> {
+    let s3 = answered_with("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 6\r\n\r\nabcdef");
+    assert_eq!(s3.get("a", Some(2..4))?, Some("cd".into()));
+    assert_eq!(s3.get("a", Some(4..9))?, Some("ef".into()));
+    Ok(())
+}
+
+#[test]
+fn answers_that_cannot_be_right_are_errors() {
+    for (text, range) in [
+        ("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n", None),
+        ("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nabc", None),
+        ("HTTP/1.1 200 OK\r\ncontent-length: 99999999999999\r\n\r\nabc", None),
+        ("HTTP/1.1 206 Part\r\ncontent-range: bytes 0-1/6\r\ncontent-length: 2\r\n\r\nab", Some(2..4)),
+    ] {
+        assert_eq!(answered_with(text).get("a", range).expect_err(text).kind(), ErrorKind::Unavailable);
+    }
+}
+
+#[test]
+fn requests_share_a_connection() -> larder_core::Result<()> {
+    let connections = Arc::new(AtomicU32::new(0));
+    let counted = Arc::clone(&connections);
+    let address = listen(move |mut stream| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        let text = "HTTP/1.1 206 Part\r\ncontent-range: bytes 0-1/6\r\ncontent-length: 2\r\n\r\nab";
+        std::thread::spawn(move || while answer(&mut stream, text).is_ok() {});
+        Ok(())
+    });
+    let s3 = client(&Bucket::url_at(address, ""));
+    (0..100).try_for_each(|_| s3.get("a", Some(0..2)).map(drop))?;
+    // A request may begin just before the previous connection is back in the pool.
+    assert!(connections.load(Ordering::Relaxed) < 10);
+    Ok(())
+}
+
+#[test]
+fn a_task_can_drop_a_client() {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
+    runtime.block_on(async { drop(client("s3://bucket?endpoint=http://localhost")) });
+}
+
+/// The test runs itself again, because a process cannot safely change its own environment.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the second process gets its URL in a variable")]
+fn tls_needs_a_certificate_that_the_system_trusts() -> Result<(), Box<dyn std::error::Error>> {
+    if let Ok(url) = std::env::var("LARDER_TEST_BUCKET") {
+        println!("{:?}", client(&url).get("a", None).map_err(|error| explained(&error)));
+        return Ok(());
+    }
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    let other = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    let key = rustls::pki_types::PrivateKeyDer::try_from(own.signing_key.serialize_der())?;
+    #[expect(deprecated, reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let tls = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let tls = tls.with_no_client_auth();
+    let tls = Arc::new(tls.with_single_cert(vec![own.cert.der().clone()], key)?);
+    let address = listen(move |stream| {
+        let connection = rustls::ServerConnection::new(Arc::clone(&tls)).map_err(io::Error::other)?;
+        let text = "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nsealed";
+        answer(&mut rustls::StreamOwned::new(connection, stream), text)
+    });
+    for (trusted, expected) in [(own.cert, "sealed"), (other.cert, "SSL_CERT_FILE")] {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, trusted.pem())?;
+        let output = std::process::Command::new(std::env::current_exe()?)
+            .args(["--nocapture", "tls_needs_a_certificate_that_the_system_trusts"])
+            .env("LARDER_TEST_BUCKET", format!("s3://bucket?endpoint={address}"))
+            .env("SSL_CERT_FILE", file.path())
+            .output()?;
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+    }
+    Ok(())
+}
