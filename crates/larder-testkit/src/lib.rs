@@ -6,6 +6,7 @@ mod fuzz;
 pub mod log;
 pub mod million;
 pub mod objects;
+pub mod postgres;
 mod random;
 mod served_chunks;
 mod server;
