@@ -61,6 +61,9 @@ impl Postgres {
         let options = ["-U", "larder", "-A", "trust", "--no-locale", "--no-sync", "-D"];
         output(as_user(&[], new.programs.join("initdb")).args(options).arg(new.data()));
         fs::write(new.data().join("pg_hba.conf"), ACCESS).expect("the file is written");
+        // A killed process loses nothing that it has written. `ALTER SYSTEM` can change these.
+        let settings = "fsync = off\nshared_buffers = 32MB\n";
+        fs::write(new.data().join("postgresql.auto.conf"), settings).expect("the file is written");
         new.restart();
         Some(new)
     }
@@ -135,8 +138,8 @@ impl Postgres {
         let mut server = as_user(&self.machine.launcher, self.programs.join("postgres"));
         server.arg("-D").arg(self.data()).arg("-k").arg(&self.folder);
         server.args(["-h", &self.machine.address.to_string(), "-p", &self.port.to_string()]);
-        // A killed process loses nothing that it has written. Shared memory in files goes with the folder.
-        server.args(["--fsync=off", "--shared_buffers=32MB", "--dynamic_shared_memory_type=mmap"]);
+        // Shared memory in files goes with the folder.
+        server.arg("--dynamic_shared_memory_type=mmap");
         server.args(["--wal_retrieve_retry_interval=200ms", "--wal_keep_size=256MB"]);
         server.stdout(Stdio::null()).stderr(log.expect("the log is opened"));
         self.server = Some(server.spawn().expect("the server starts"));

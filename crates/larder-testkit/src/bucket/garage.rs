@@ -1,8 +1,9 @@
 //! Runs Garage as a single node that syncs what it acknowledges.
 
 use super::{Bucket, Engine, free_address};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -11,10 +12,10 @@ use tempfile::TempDir;
 const START: Duration = Duration::from_secs(60);
 /// How often a start is checked.
 const LOOK: Duration = Duration::from_millis(20);
-/// Runs the server, prints its process id, and kills it when standard input ends. That also happens when the
-/// test dies.
-const KEEPER: &str = "trap '' INT TERM HUP; garage -c garage.toml server >>log 2>&1 & echo $!; read _; \
-                      kill -9 $!; wait";
+/// Runs the server, prints its process id, and kills it at a line of input. If the input ends without one,
+/// the test has died, and the folder is removed, too.
+const KEEPER: &str = "trap '' INT TERM HUP; garage -c garage.toml server >>log 2>&1 & echo $!; \
+                      read line; kill -9 $!; wait; [ \"$line\" ] || rm -rf \"$0\"";
 
 pub(super) struct Garage {
     address: SocketAddr,
@@ -75,8 +76,9 @@ impl Garage {
 impl Engine for Garage {
     fn start(&mut self) {
         let mut keeper = Command::new("sh");
-        keeper.args(["-c", KEEPER]).current_dir(&self.folder).env("RUST_LOG", "warn");
-        keeper.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        keeper.args(["-c", KEEPER]).arg(self.folder.path()).current_dir(&self.folder).env("RUST_LOG", "warn");
+        // A test that exceeds its time is killed with its process group.
+        keeper.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let (keeper, id) = self.running.insert((keeper.spawn().expect("a shell starts"), String::new()));
         let output = keeper.stdout.take().expect("the output is a pipe");
         BufReader::new(output).read_line(id).expect("the shell prints the process id");
@@ -90,7 +92,8 @@ impl Engine for Garage {
 
     fn kill(&mut self) {
         if let Some((mut keeper, _)) = self.running.take() {
-            // This closes its input first.
+            // It fails only if the shell has ended.
+            let _ = keeper.stdin.as_mut().map(|input| input.write_all(b"kill\n"));
             keeper.wait().expect("the shell is a child");
         }
     }
@@ -100,5 +103,11 @@ impl Engine for Garage {
         let signal = if is_paused { "STOP" } else { "CONT" };
         let sent = Command::new("sh").args(["-c", &format!("kill -{signal} {id}")]).status();
         assert!(sent.is_ok_and(|status| status.success()), "garage has ended by itself");
+    }
+}
+
+impl Drop for Garage {
+    fn drop(&mut self) {
+        self.kill();
     }
 }
