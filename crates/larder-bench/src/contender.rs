@@ -176,27 +176,42 @@ impl Server {
             }
         }
         command.args(flags);
-        let log = place.join("log");
+        Server::launch(kind, command, place, port)?.ready(place)
+    }
+
+    /// Runs `command`, which starts a server at `port`, with its log in `place`.
+    pub fn launch(kind: Kind, command: Command, place: &Path, port: u16) -> io::Result<Server> {
         let ours = kind == Kind::Larder;
-        let mut server = Server {
+        Ok(Server {
             kind,
             port,
             url_prefix: if ours { "/dav/home".into() } else { String::new() },
             authorization: ours.then(|| ADMIN.to_owned()),
-            files: (!ours).then_some(files),
-            process: Process::start(command, &log)?,
-        };
+            files: (!ours).then(|| place.join("files")),
+            process: Process::start(command, &place.join("log"))?,
+        })
+    }
+
+    /// Waits until the server answers.
+    ///
+    /// # Errors
+    /// Same as [`Server::start`].
+    pub fn ready(mut self, place: &Path) -> io::Result<Server> {
         let mut gone = false;
         let answers = wait_until(START_LIMIT, || {
-            gone = server.process.ended();
-            gone || server.answers()
+            gone = self.process.ended();
+            gone || self.answers()
         });
         if gone || !answers {
-            let said = fs::read_to_string(&log).unwrap_or_default();
+            let said = fs::read_to_string(place.join("log")).unwrap_or_default();
             let tail: Vec<&str> = said.lines().rev().take(3).collect();
-            return Err(io::Error::other(format!("{} did not start: {}", kind.name(), tail.join(" | "))));
+            return Err(io::Error::other(format!(
+                "{} did not start: {}",
+                self.kind.name(),
+                tail.join(" | ")
+            )));
         }
-        Ok(server)
+        Ok(self)
     }
 }
 

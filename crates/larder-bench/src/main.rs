@@ -16,6 +16,7 @@ mod options;
 mod start;
 mod table;
 mod throttle;
+mod work_growth;
 mod work_mount;
 mod work_remote;
 mod work_rest;
@@ -54,9 +55,11 @@ const TERMS: &str = "\
 | larder --plain | as `larder send`: verified, durable (fsync) | the code | without end-to-end encryption |
 | croc | in the page cache | the code | local relay, `--no-compress`, `--no-local` |
 | wormhole | in the page cache | the code | magic-wormhole with local servers, `--no-listen` |
+| without a copy | as larder | Basic | the same program without `--copy` and `--drive` |
+| S3 client | – | signed | first byte: Larder's client gets 256 KiB; whole file: `rclone cat` |
 | ext4 | durable at fsync | – | a plain folder |
 | rclone mount | in its cache; uploaded later | – | local folder; in rows of a remote mount, \
-larder's WebDAV; `--vfs-cache-mode full` |
+larder's WebDAV; in rows of a copy, the bucket; `--vfs-cache-mode full` |
 | davfs2 | in its cache; uploaded at close | none | over Apache, `delay_upload 0` |
 ";
 
@@ -105,6 +108,8 @@ fn measure(options: &Options) -> io::Result<()> {
             "send" => work_send::run(options, &mut table),
             "memory" => memory::run(options, &mut table),
             "start" => start::run(options, &mut table),
+            "growth" => work_growth::run(options, &mut table),
+            "large" => work_growth::large::run(options, &mut table),
             _ => throttle::run(options, &mut table),
         };
         if let Err(error) = done {

@@ -17,19 +17,29 @@ const LEAST_COUNT: usize = 64;
 const NAMES: usize = 1_000_000;
 
 /// The parts of the bench, in the order of `all`.
-const PARTS: [&str; 11] =
-    ["webdav", "upload", "rest", "mount", "remote", "tree", "sync", "send", "memory", "start", "throttle"];
+const PARTS: [&str; 13] = [
+    "webdav", "upload", "rest", "mount", "remote", "tree", "sync", "send", "memory", "start", "throttle",
+    "growth", "large",
+];
+/// The works of the growth part. It has no choice of contenders, so `--only` selects them, too.
+const GROWTH_WORKS: [&str; 6] = ["writes", "cold", "mounted", "restore", "tail", "takeover"];
+/// The size of the drive of the large part, as a multiple of its disk.
+const LARGE_TIMES: u64 = 20;
 
 /// The help text.
 pub const USAGE: &str = "\
-larder-bench [all|webdav|upload|rest|mount|remote|tree|sync|send|memory|start|throttle]…
+larder-bench [all|webdav|upload|rest|mount|remote|tree|sync|send|memory|start|throttle|growth|large]…
   --rounds N      rounds of the interleaved parts (default 3)
   --size SIZE     size to use in place of 1 GiB, e.g. 64MiB; counts shrink with it (default 1GiB)
   --only NAME     only this contender, in webdav, mount, tree, sync and send; may be repeated
   --work NAME     only this work: put, get, small, locks, propfind, copy, sequential, files, random,
                   crowd, read, held, line, git, push, fetch, publish, auth, watchers, schedules,
-                  pages, changed, unchanged, watched; may be repeated
-  --names N       files in the folders of pages and publish (default 1000000)
+                  pages, changed, unchanged, watched; in growth, where --only does the same: writes,
+                  cold, mounted, restore, tail, takeover; may be repeated
+  --names N       files in the folders of pages and publish (default 1000000), and of restore (300000)
+  --disk SIZE     the disk of large (default --size)
+  --drive SIZE    the files of large (default 20 times its disk)
+  --stored SIZE   how much of them is not zeros, and so takes room in the bucket (default all)
   --json          print JSON lines instead of the table
   --scratch DIR   folder for all data until the end (default below the system's temporary folder)
   --larder FILE   use this larder program instead of building one
@@ -54,6 +64,9 @@ pub struct Options {
     only: Vec<String>,
     work: Vec<String>,
     names: Option<usize>,
+    disk_bytes: Option<u64>,
+    drive_bytes: Option<u64>,
+    stored_bytes: Option<u64>,
 }
 
 impl Options {
@@ -74,6 +87,9 @@ impl Options {
             only: Vec::new(),
             work: Vec::new(),
             names: None,
+            disk_bytes: None,
+            drive_bytes: None,
+            stored_bytes: None,
         };
         while let Some(word) = words.next() {
             let mut value = || words.next().ok_or_else(|| invalid(&format!("{word} needs a value")));
@@ -87,7 +103,13 @@ impl Options {
                 "--names" => {
                     options.names = Some(value()?.parse().map_err(|_| invalid("--names needs a number"))?)
                 }
-                "--only" => options.only.push(value()?),
+                "--disk" => options.disk_bytes = Some(parse_size(&value()?)?),
+                "--drive" => options.drive_bytes = Some(parse_size(&value()?)?),
+                "--stored" => options.stored_bytes = Some(parse_size(&value()?)?),
+                "--only" => match value()? {
+                    work if GROWTH_WORKS.contains(&work.as_str()) => options.work.push(work),
+                    contender => options.only.push(contender),
+                },
                 "--work" => options.work.push(value()?),
                 "--json" => options.json = true,
                 "--scratch" => {
@@ -133,7 +155,19 @@ impl Options {
 
     /// Returns the number of files in the folder that is listed in pages, and in the one that is published.
     pub fn names(&self) -> usize {
-        self.names.unwrap_or_else(|| self.count(NAMES))
+        self.names_of(NAMES)
+    }
+
+    /// Returns `--names`, or else `full`, scaled to `--size`.
+    pub fn names_of(&self, full: usize) -> usize {
+        self.names.unwrap_or_else(|| self.count(full))
+    }
+
+    /// Returns the bytes of the large part: of its disk, of its files, and of what is not zeros in them.
+    pub fn large_sizes(&self) -> [u64; 3] {
+        let disk = self.disk_bytes.unwrap_or(self.size_bytes);
+        let drive = self.drive_bytes.unwrap_or(disk * LARGE_TIMES);
+        [disk, drive, self.stored_bytes.unwrap_or(drive).min(drive)]
     }
 
     /// Scales a count from the table to `--size`.
@@ -158,9 +192,9 @@ fn parse_size(text: &str) -> io::Result<u64> {
     let unit = match unit {
         "MiB" | "M" => MIB,
         "GiB" | "G" => 1024 * MIB,
-        _ => return Err(invalid("--size needs a number with MiB or GiB")),
+        _ => return Err(invalid("a size is a number with MiB or GiB")),
     };
-    Ok(digits.parse::<u64>().map_err(|_| invalid("--size needs a number with MiB or GiB"))? * unit)
+    Ok(digits.parse::<u64>().map_err(|_| invalid("a size is a number with MiB or GiB"))? * unit)
 }
 
 fn invalid(text: &str) -> io::Error {

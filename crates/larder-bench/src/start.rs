@@ -17,7 +17,7 @@ use crate::work_webdav::{CLIENTS, SMALL_BYTES};
 /// The number of files.
 const FILES: usize = 1_000_000;
 /// Files per folder.
-const FOLDER_FILES: usize = 1000;
+pub const FOLDER_FILES: usize = 1000;
 /// Connections that fill the store. There are more than elsewhere because filling is not measured.
 const FILLERS: usize = 32;
 /// Files written before each kill, so that the log has records after the last checkpoint.
@@ -72,7 +72,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     Ok(())
 }
 
-fn fill_files(server: &Server, suffix: &str, files: usize) -> io::Result<()> {
+/// Uploads small files into the folders `/fN`, which must exist. Their names end with `suffix`.
+pub fn fill_files(server: &Server, suffix: &str, files: usize) -> io::Result<()> {
     let next = AtomicUsize::new(0);
     let clients = if suffix.is_empty() { FILLERS } else { CLIENTS };
     run_concurrently(server, clients, |_, http| {
