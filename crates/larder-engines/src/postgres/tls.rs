@@ -1,0 +1,87 @@
+//! Decides which certificates of a database are trusted. As in libpq, only `sslmode=verify-full` checks them.
+
+use larder_core::{Error, Result};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+/// What has to sign the certificate of a database.
+#[derive(Clone)]
+pub(super) enum TlsMode {
+    Unverified,
+    /// An authority that the system trusts.
+    System,
+    /// An authority in this PEM file.
+    Roots(PathBuf),
+}
+
+impl TlsMode {
+    pub(super) fn connector(&self) -> Result<MakeRustlsConnect> {
+        #[expect(
+            deprecated,
+            reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes"
+        )]
+        let provider = rustls::crypto::ring::default_provider();
+        let any = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
+        let config =
+            ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions();
+        let config = config.map_err(|e| Error::internal("TLS has no versions").with_source(e))?;
+        let trusted = match self {
+            Self::Unverified => {
+                let config = config.dangerous().with_custom_certificate_verifier(any);
+                return Ok(MakeRustlsConnect::new(config.with_no_client_auth()));
+            }
+            Self::System => rustls_native_certs::load_native_certs().certs,
+            Self::Roots(file) => CertificateDer::pem_file_iter(file)
+                .and_then(Iterator::collect)
+                .map_err(|e| Error::invalid(format!("sslrootcert {}", file.display())).with_source(e))?,
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted);
+        Ok(MakeRustlsConnect::new(config.with_root_certificates(roots).with_no_client_auth()))
+    }
+}
+
+/// Accepts each certificate whose key the server has.
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signed, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signed, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
