@@ -26,6 +26,9 @@ pub enum Put {
     Known,
 }
 
+/// Called when [`ChunkStore::fetch`] has ended, on any thread. It must not block.
+pub type Fetched = Box<dyn FnOnce(Result<()>) + Send>;
+
 /// A store of immutable chunks, addressed by the hash of their content. Every returned body has been
 /// verified.
 ///
@@ -61,6 +64,18 @@ pub trait ChunkStore: Send + Sync {
 
     /// Prefetch hint: the caller will soon read `ids` in this order. Does not wait for any body.
     fn prefetch(&self, ids: &[ChunkId]);
+
+    /// Returns true if only a copy in an object store may have some chunks. [`ChunkStore::get`] then waits
+    /// for the network. This takes well below a microsecond.
+    fn has_evicted(&self) -> bool {
+        false
+    }
+
+    /// Fetches the chunks in `ids` that are evicted, and then calls `then`, so that the caller's thread need
+    /// not wait. Gives `then` back if there are none.
+    fn fetch(&self, _ids: &[ChunkId], then: Fetched) -> Option<Fetched> {
+        Some(then)
+    }
 
     /// Stores `body`, whose hash is `id`. The chunk is not garbage collected before `lease` is dropped. If
     /// the disk is full, this may wait for garbage collection.

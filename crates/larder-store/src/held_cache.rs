@@ -3,7 +3,7 @@
 //! No file keeps such a chunk, so garbage collection would delete it. Leases protect the newest ones. Each
 //! collection first gives up the older half, and until then no more than [`LIMIT_BYTES`] are stored.
 
-use crate::chunks::{ChunkStore, Lease, Put};
+use crate::chunks::{ChunkStore, Fetched, Lease, Put};
 use bytes::Bytes;
 use larder_core::{ChunkId, Result};
 use parking_lot::Mutex;
@@ -75,6 +75,14 @@ impl ChunkStore for CachedChunks {
 
     fn prefetch(&self, ids: &[ChunkId]) {
         self.chunks.prefetch(ids);
+    }
+
+    fn has_evicted(&self) -> bool {
+        self.chunks.has_evicted()
+    }
+
+    fn fetch(&self, ids: &[ChunkId], then: Fetched) -> Option<Fetched> {
+        self.chunks.fetch(ids, then)
     }
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {

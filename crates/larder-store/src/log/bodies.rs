@@ -89,10 +89,12 @@ impl Engine {
     /// `NotFound` if the segment does not exist, `Corrupt` if the body is damaged, and other errors of the
     /// disk.
     pub(crate) fn read_chunk(&self, id: &ChunkId, location: RecordLocation) -> Result<Bytes> {
-        let stored = self.segments.payload(location.position, location.stored_len)?;
-        let body = self.codec.decode_chunk(id, location.flags, location.raw_len, stored)?;
-        if location.flags == 0 {
-            self.verified.insert(location.position);
+        let RecordLocation { position, stored_len, raw_len, flags } = location;
+        let body = self
+            .segments
+            .payload(position, stored_len, |stored| self.codec.decode_chunk(id, flags, raw_len, stored))?;
+        if flags == 0 {
+            self.verified.insert(position);
         }
         Ok(body.into())
     }

@@ -203,7 +203,7 @@ mod tests {
             LogParts { boot_id: "test".to_owned(), random: |bytes| bytes.fill(7), key: None, trace: None };
         let disk = Disk::new(folder.to_owned(), None);
         let settings = LogSettings { reserve_bytes: 1 << 20, ..LogSettings::default() };
-        recover::recover(disk, settings, &parts).expect("the store opens")
+        recover::recover(disk, settings, &parts, None).expect("the store opens")
     }
 
     #[test]

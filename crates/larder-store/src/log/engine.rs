@@ -267,8 +267,16 @@ impl Engine {
         if self.version.load(Ordering::Acquire) >= version as u32 {
             return Ok(());
         }
+        self.change_format(|before| version.max(before))
+    }
+
+    /// Gives the superblock the format that `change` makes of the present one.
+    pub(crate) fn change_format(&self, change: impl FnOnce(Version) -> Version) -> Result<()> {
         let mut superblock = self.superblock.lock();
-        let next = Superblock { version: version.max(superblock.version), ..*superblock };
+        let next = Superblock { version: change(superblock.version), ..*superblock };
+        if self.version.load(Ordering::Acquire) == next.version as u32 {
+            return Ok(());
+        }
         self.reserve.with_reserve(|| self.replace_superblock(&next))?;
         *superblock = next;
         self.version.store(next.version as u32, Ordering::Release);

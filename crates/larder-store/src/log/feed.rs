@@ -32,7 +32,7 @@ struct Reader {
 impl Engine {
     /// Returns the cursor after the newest entry.
     pub(crate) fn now(&self) -> Cursor {
-        cursor(self.appender.end(), 0)
+        cursor(self.appender.shown_end().unwrap_or_else(|| self.appender.end()), 0)
     }
 
     /// Returns up to `limit` entries of `project` after the cursor `after`, and the cursor after the last of
@@ -47,11 +47,15 @@ impl Engine {
         after: &Cursor,
         limit: usize,
     ) -> Result<(Vec<CatalogChange>, Cursor)> {
+        let shown = self.appender.shown_end();
+        // This also waits until the last batch is in `feeds`.
         let end = self.appender.end();
         let (at, skip) = parse(&after.0)?;
         if at > end {
             return Err(unknown_cursor());
         }
+        shown.map_or(Ok(()), |shown| self.appender.wait_durable(shown))?;
+        let end = shown.unwrap_or(end);
         let mut reader = Reader { project, at, skip, changes: Vec::new(), limit };
         while reader.changes.len() < limit && reader.at < end {
             let next = self.next_changes(&reader, end);

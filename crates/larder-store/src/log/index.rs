@@ -6,7 +6,7 @@
 //!
 //! See `docs/decisions/0349-the-index-is-an-lsm-tree.md`.
 
-use super::disk::free_bytes;
+use super::disk::{Disk, free_bytes};
 use super::format::position::LogPosition;
 use super::slot_cache::SlotCache;
 use super::tables::Memtable;
@@ -22,7 +22,9 @@ use lsm_tree::{
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::fs::File;
+use std::io::Write;
 use std::ops::Bound;
+use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,6 +68,30 @@ pub(crate) struct Index {
     changing: Mutex<()>,
     /// True if the folder is deleted with this value. A reader may still have to open files in it.
     is_obsolete: AtomicBool,
+}
+
+/// A file of an index. It can be read even after a merge has deleted it.
+pub(crate) struct IndexFile {
+    /// Its name in the folder of the index.
+    pub name: String,
+    /// See [`checksum_of`].
+    pub checksum: u128,
+    file: File,
+}
+
+impl IndexFile {
+    /// Returns the content.
+    ///
+    /// # Errors
+    /// `Corrupt` if it is damaged or cannot be read.
+    pub(crate) fn read(&self) -> Result<Vec<u8>> {
+        let content = guard(|| Ok(read_all(&self.file)?))?;
+        if checksum_of(&content) != self.checksum {
+            return Err(Error::corrupt(format!("{} of the index is damaged", self.name))
+                .advise("run `larder admin rebuild`"));
+        }
+        Ok(content)
+    }
 }
 
 impl Index {
@@ -262,6 +288,28 @@ impl Index {
         })
     }
 
+    /// Opens the files that make up the index now.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Index::get`].
+    pub(crate) fn open_files(&self) -> Result<Vec<IndexFile>> {
+        let _turn = self.changing.lock();
+        guard(|| {
+            let version = self.tree.current_version();
+            let mut files = Vec::new();
+            for name in [CURRENT.to_owned(), format!("v{}", version.id())] {
+                let file = File::open(self.folder.join(&name))?;
+                files.push(IndexFile { name, checksum: checksum_of(&read_all(&file)?), file });
+            }
+            for table in version.iter_tables() {
+                let name = format!("{TABLES}/{}", table.id());
+                let file = File::open(self.folder.join(&name))?;
+                files.push(IndexFile { name, checksum: table.checksum().into_u128(), file });
+            }
+            Ok(files)
+        })
+    }
+
     /// Returns the position in the log up to which the index is complete; `None` if it is not.
     ///
     /// # Errors
@@ -288,6 +336,37 @@ fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;
     Some(end)
+}
+
+/// Returns the checksum that lsm-tree has for a table with this content: XXH3 with 128 bits.
+pub(crate) fn checksum_of(content: &[u8]) -> u128 {
+    let mut read = ChecksummedWriter::new(std::io::sink());
+    read.write_all(content).expect("a sink takes every write");
+    read.checksum().into_u128()
+}
+
+fn read_all(file: &File) -> std::io::Result<Vec<u8>> {
+    let mut content = vec![0; file.metadata()?.len() as usize];
+    file.read_exact_at(&mut content, 0).map(|()| content)
+}
+
+/// Prepares `disk` for the files of another index: leaves one index, with those of its files for which
+/// `is_kept` returns true. Returns the names of the folder of its tables, of its own, and of the one above.
+pub(crate) fn keep_only(disk: &Disk, is_kept: impl Fn(&str) -> bool) -> Result<[String; 3]> {
+    let root = disk.path(FOLDER);
+    let own = format!("{FOLDER}/{:08}", numbers(&root).into_iter().max().unwrap_or(1));
+    all_in(&root).iter().skip(1).for_each(|folder| remove(folder));
+    disk.make_folder(&format!("{own}/{TABLES}"))?;
+    for prefix in [String::new(), format!("{TABLES}/")] {
+        let entries = std::fs::read_dir(disk.path(&format!("{own}/{prefix}")));
+        for entry in entries.map_err(|e| Error::io("list the index", e))?.flatten() {
+            let name = format!("{prefix}{}", entry.file_name().display());
+            if entry.path().is_file() && !is_kept(&name) {
+                disk.remove(&format!("{own}/{name}"))?;
+            }
+        }
+    }
+    Ok([format!("{own}/{TABLES}"), own, FOLDER.to_owned()])
 }
 
 /// Compares a file with its checksum.

@@ -6,6 +6,7 @@
 //! - `index/`: the index; if it is deleted, it is rebuilt from the log
 //! - `segment-list`: the segments that must be there
 //! - `superblock` and `lock`
+//! - `copy-state`: what the [`copy`] in an object store contains, if there is one
 //! - `reserve`: disk space that is released when the disk is full
 //! - `staging/`: files that are being written; the code that puts files there also deletes them
 //!
@@ -19,6 +20,7 @@ mod appender;
 mod bodies;
 mod checkpoint;
 mod codec;
+mod copied;
 pub mod copy;
 mod disk;
 mod engine;
@@ -49,11 +51,14 @@ pub use maintenance::evict::{Evicted, EvictionTarget};
 pub use settings::{LogParts, LogSettings};
 pub use stats::{GcStats, ScrubStats, SegmentStats, Stats};
 
-use crate::chunks::{ChunkStore, Lease, Leases, Put, must_fit};
+use crate::chunks::{ChunkStore, Fetched, Lease, Leases, Put, must_fit};
 use crate::lru_clock::LruClock;
 use bytes::Bytes;
+use copied::CopiedLog;
+use copy::{CopyParts, LogCopy, TailStore};
 use disk::DataDirLock;
 use engine::Engine;
+use format::superblock::Version;
 use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp};
 use maintenance::access::Maintenance;
 use maintenance::evict::EvictionScope;
@@ -72,6 +77,7 @@ const COLLECTIONS_MAX: usize = 2;
 pub struct LogStore {
     engine: Arc<Engine>,
     checkpointer: Mutex<Option<JoinHandle<()>>>,
+    copy: Option<LogCopy>,
     _lock: DataDirLock,
 }
 
@@ -87,28 +93,69 @@ impl LogStore {
     /// version of the program wrote it, `Denied` if the encryption key is wrong, `Corrupt` if segments are
     /// missing and the index cannot replace them, and errors of the disk.
     pub fn open(folder: &Path, settings: LogSettings, parts: &LogParts) -> Result<Arc<Self>> {
-        let open = || -> Result<(DataDirLock, Engine)> {
-            let disk = Disk::new(folder.to_owned(), parts.trace.clone());
-            disk.make_root()?;
-            let lock = disk.lock("lock", &std::process::id().to_string())?;
-            Ok((lock, recover::recover(disk, settings, parts)?))
-        };
-        // Only these errors have the path: later ones are also sent to clients, which must not see it.
-        let (lock, engine) = open().map_err(|error| error.about(folder.display()))?;
-        let engine = Arc::new(engine);
-        if engine.rebuilt {
-            match engine.checkpoint() {
-                // A full disk must not prevent opening. The next start rebuilds the index again.
-                Err(error) if error.kind().is_full() => tracing::warn!(%error, "rebuilt index not saved"),
-                outcome => outcome?,
+        Self::open_with(Disk::new(folder.to_owned(), parts.trace.clone()), |disk| {
+            if copy::has_copy(folder)
+                || disk.superblock()?.is_some_and(|found| found.version == Version::Four)
+            {
+                return Err(Error::invalid("this drive has a copy, and opens only with it")
+                    .advise("name the copy with --copy"));
             }
-        }
+            Ok((Arc::new(open_engine(disk.clone(), settings, parts, None)?), None))
+        })
+    }
+
+    /// Opens or creates a store with a copy. Without `tail`, that needs no network unless the index is lost.
+    ///
+    /// With `tail`, this takes the drive over: it claims the copy, fetches what the folder lacks, and stores
+    /// a state. From then on, a commit is durable once the tail has it.
+    ///
+    /// # Errors
+    /// Same as [`LogStore::open`]. `Unavailable` if a restore is not finished, or if there is a later owner.
+    /// `Exists` if a take-over would overwrite a drive. Errors of [`LogCopy`] and of [`TailStore`].
+    pub fn open_with_copy(
+        folder: &Path,
+        settings: LogSettings,
+        parts: &LogParts,
+        copy: CopyParts,
+        tail: Option<Arc<dyn TailStore>>,
+    ) -> Result<Arc<Self>> {
+        Self::open_with(Disk::new(folder.to_owned(), parts.trace.clone()), |disk| {
+            copy::open(disk, settings, parts, copy, tail).map(|(engine, copy)| (engine, Some(copy)))
+        })
+    }
+
+    fn open_with(
+        disk: Disk,
+        open: impl FnOnce(&Disk) -> Result<(Arc<Engine>, Option<LogCopy>)>,
+    ) -> Result<Arc<Self>> {
+        let opened = disk.lock_root().and_then(|lock| Ok((lock, open(&disk)?)));
+        // Only these errors have the path: later ones are also sent to clients, which must not see it.
+        let (lock, (engine, copy)) = opened.map_err(|error| error.about(disk.root().display()))?;
         let thread = {
             let engine = engine.clone();
             std::thread::Builder::new().name("larder-index".into()).spawn(move || engine.checkpoint_loop())
         };
         let thread = thread.map_err(|e| Error::io("start the checkpoint thread", e))?;
-        Ok(Arc::new(Self { engine, checkpointer: Mutex::new(Some(thread)), _lock: lock }))
+        Ok(Arc::new(Self { engine, checkpointer: Mutex::new(Some(thread)), copy, _lock: lock }))
+    }
+
+    /// Returns the copy of the log, if there is one.
+    pub fn copy(&self) -> Option<&LogCopy> {
+        self.copy.as_ref()
+    }
+
+    /// With a tail, waits until it has every commit so far. An answer that is sent after this shows nothing
+    /// that the next owner could lack. Without a tail, returns at once.
+    ///
+    /// # Errors
+    /// `Unavailable` if there is another owner, or the tail cannot be reached.
+    pub fn wait_stored(&self) -> Result<()> {
+        self.engine.appender.shown_end().map_or(Ok(()), |end| self.engine.appender.wait_durable(end))
+    }
+
+    /// Returns true if [`LogStore::wait_stored`] has nothing to wait for. Does not block.
+    pub fn is_stored(&self) -> bool {
+        self.engine.appender.shown_end().is_none_or(|end| self.engine.appender.is_durable(end))
     }
 
     /// Returns the key-value index for a catalog on this store.
@@ -159,6 +206,12 @@ impl LogStore {
             }
         }
         store()
+    }
+
+    /// Returns how many more bytes of chunks fit: into the drive if it can evict, else on the disk.
+    fn free_bytes(&self) -> Result<u64> {
+        let of_drive = self.copy.as_ref().map(LogCopy::available_bytes).transpose()?.flatten();
+        of_drive.map_or_else(|| self.engine.reserve.available_bytes(), Ok)
     }
 
     /// Returns the approximate length of the log in bytes. This is cheap.
@@ -336,6 +389,7 @@ impl Drop for LogStore {
 
 impl ChunkStore for LogStore {
     fn get(&self, id: &ChunkId) -> Result<Bytes> {
+        self.copy.iter().try_for_each(|copy| copy.await_chunk(id))?;
         self.engine.chunk(id)
     }
 
@@ -345,10 +399,23 @@ impl ChunkStore for LogStore {
 
     fn prefetch(&self, ids: &[ChunkId]) {
         self.engine.prefetch(ids);
+        self.copy.iter().for_each(|copy| copy.prefetch(ids));
+    }
+
+    fn has_evicted(&self) -> bool {
+        self.copy.as_ref().is_some_and(LogCopy::has_evicted)
+    }
+
+    fn fetch(&self, ids: &[ChunkId], then: Fetched) -> Option<Fetched> {
+        match &self.copy {
+            Some(copy) => copy.fetch(ids, then),
+            None => Some(then),
+        }
     }
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
         let len = body.len() as u64;
+        self.copy.iter().try_for_each(|copy| copy.admit(len))?;
         let put = || self.engine.put_chunk(lease, id, body);
         let put = if lease.waits_for_space() { self.with_collections(len, put) } else { put() }?;
         lease.count(len);
@@ -357,6 +424,7 @@ impl ChunkStore for LogStore {
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
         let len: u64 = chunks.iter().map(|(_, body)| body.len() as u64).sum();
+        self.copy.iter().try_for_each(|copy| copy.admit(len))?;
         let put = || self.engine.put_chunks(lease, chunks);
         let put = if lease.waits_for_space() { self.with_collections(len, put) } else { put() };
         put.map(|()| lease.count(len))
@@ -396,12 +464,28 @@ impl ChunkStore for LogStore {
     }
 
     fn available_bytes(&self) -> Result<Option<u64>> {
-        self.engine.reserve.available_bytes().map(Some)
+        self.free_bytes().map(Some)
     }
 
     fn check_space(&self, len: u64) -> Result<()> {
-        self.with_collections(len, || must_fit(len, self.engine.reserve.available_bytes()?))
+        self.with_collections(len, || must_fit(len, self.free_bytes()?))
     }
+}
+
+/// Recovers the store in `disk`, which the caller has locked, and saves its index if that was rebuilt.
+fn open_engine(
+    disk: Disk,
+    settings: LogSettings,
+    parts: &LogParts,
+    copy: Option<Arc<CopiedLog>>,
+) -> Result<Engine> {
+    let engine = recover::recover(disk, settings, parts, copy)?;
+    match engine.rebuilt.then(|| engine.checkpoint()) {
+        // A full disk must not prevent opening. The next start rebuilds the index again.
+        Some(Err(error)) if error.kind().is_full() => tracing::warn!(%error, "rebuilt index not saved"),
+        outcome => outcome.unwrap_or(Ok(()))?,
+    }
+    Ok(engine)
 }
 
 /// Keeps the `count` least items, in any order.

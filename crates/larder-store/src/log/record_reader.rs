@@ -36,7 +36,7 @@ impl RecordReader {
     /// `NotFound` if the segment does not exist, and other errors of the disk.
     pub(crate) fn open(segments: &Segments, span: Range<LogPosition>) -> Result<Self> {
         let number = span.start.segment();
-        let file = segments.file(number)?;
+        let file = segments.file_with_head(number)?;
         let mut len = file.len()?;
         if span.end.segment() == number {
             len = len.min(span.end.offset().into());

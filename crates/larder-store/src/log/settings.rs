@@ -34,7 +34,7 @@ const SEGMENT_MIN_BYTES: u64 = 4 << 20;
 
 impl LogSettings {
     /// Returns these settings, adapted to a file system of `disk_bytes`.
-    pub(super) fn on_disk_of(self, disk_bytes: u64) -> Self {
+    pub(crate) fn on_disk_of(self, disk_bytes: u64) -> Self {
         let fitting = (disk_bytes / SEGMENT_SHARE_OF_DISK).max(SEGMENT_MIN_BYTES);
         let fitting = u32::try_from(fitting).unwrap_or(u32::MAX);
         Self { segment_bytes: self.segment_bytes.min(fitting), ..self }

@@ -2,7 +2,7 @@
 //! order of records and chunks that is described there.
 
 use super::possession::Possession;
-use crate::chunks::{ChunkStore, Lease, POSSESSED_MAX, Put};
+use crate::chunks::{ChunkStore, Fetched, Lease, POSSESSED_MAX, Put};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ProjectNumber, Result};
 use std::collections::HashSet;
@@ -50,6 +50,14 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
 
     fn prefetch(&self, ids: &[ChunkId]) {
         self.all().prefetch(ids);
+    }
+
+    fn has_evicted(&self) -> bool {
+        self.all().has_evicted()
+    }
+
+    fn fetch(&self, ids: &[ChunkId], then: Fetched) -> Option<Fetched> {
+        self.all().fetch(ids, then)
     }
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {

@@ -93,6 +93,12 @@ impl GroupCommit {
         }
     }
 
+    /// Returns true if [`GroupCommit::wait_durable`] would succeed at once.
+    pub(super) fn is_durable(&self, position: LogPosition) -> bool {
+        let state = self.state.lock();
+        state.failed.is_none() && state.durable >= position
+    }
+
     pub(super) fn stats(&self) -> SyncStats {
         self.state.lock().stats
     }

@@ -5,9 +5,11 @@
 //! have dropped what it could not write, and report success the next time.
 
 mod group_commit;
+mod replica;
 mod tail;
 
 pub use group_commit::SyncStats;
+pub(crate) use replica::Replica;
 
 use super::disk::DiskFile;
 use super::format::position::LogPosition;
@@ -19,7 +21,8 @@ use parking_lot::{Mutex, MutexGuard};
 use std::fmt::Display;
 use std::io::IoSlice;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use tail::Tail;
 
 /// The number of appended bytes after which the kernel is asked to start writing, so that a sync has little
@@ -37,6 +40,10 @@ pub(crate) struct Appender {
     segment_bytes: u32,
     log: Mutex<LogEnd>,
     group_commit: GroupCommit,
+    /// With one, only what it has is durable.
+    replica: OnceLock<Replica>,
+    /// The position after the last batch.
+    committed: AtomicU64,
 }
 
 /// The end of the log, where records are appended.
@@ -120,7 +127,30 @@ impl Appender {
             refuses: None,
             is_finished: false,
         };
-        Ok(Self { segments, segment_bytes, log: Mutex::new(log), group_commit: GroupCommit::default() })
+        Ok(Self {
+            segments,
+            segment_bytes,
+            log: Mutex::new(log),
+            group_commit: GroupCommit::default(),
+            replica: OnceLock::new(),
+            committed: AtomicU64::new(end.0),
+        })
+    }
+
+    /// Has each sync from now on store its bytes in `replica`, too.
+    pub(crate) fn replicate(&self, replica: Replica) {
+        self.replica.get_or_init(|| replica);
+    }
+
+    /// With a replica, returns the position after the last batch. Clients may see what is before it only once
+    /// it is durable: the next owner of the drive could lack it.
+    pub(crate) fn shown_end(&self) -> Option<LogPosition> {
+        self.replica.get().map(|_| LogPosition(self.committed.load(Ordering::Acquire)))
+    }
+
+    /// Returns true if everything before `position` is durable. Does not wait for a sync.
+    pub(crate) fn is_durable(&self, position: LogPosition) -> bool {
+        self.group_commit.is_durable(position)
     }
 
     /// Locks the end of the log.
@@ -188,11 +218,19 @@ impl Appender {
             files.iter().try_for_each(|file| file.sync())?;
             if names_changed { self.segments.sync_names() } else { Ok(()) }
         };
-        let outcome = sync();
+        let mut outcome = Ok(());
+        let stored = match self.replica.get() {
+            Some(replica) => replica.store(&self.segments, end, || outcome = sync()),
+            None => {
+                outcome = sync();
+                Ok(())
+            }
+        };
         let mut log = self.log.lock();
         // The kernel also syncs a file that was deleted, without an error. Garbage collection never deletes
         // the current segment, so only something outside the store can have done it.
-        match outcome.and_then(|()| log.file.check_not_deleted()) {
+        let outcome = outcome.and_then(|()| log.file.check_not_deleted());
+        match outcome.inspect_err(|_| self.segments.record_failed_sync()).and(stored) {
             Ok(()) => {
                 // Only this thread removes from the list, and others append to it.
                 log.rolled.drain(..files.len() - 1);
@@ -203,7 +241,6 @@ impl Appender {
             Err(error) => {
                 // After a failed fsync the kernel may drop dirty pages and report success the next time.
                 log.refuses = Some(error.to_string());
-                self.segments.record_failed_sync();
                 Err(error)
             }
         }
@@ -308,6 +345,7 @@ impl LogEndGuard<'_> {
         let header = self.header(RecordKind::Commit, &end, crc_of_crcs, waiting.len());
         waiting.extend_from_slice(&format.encode(&header));
         self.write(&mut [IoSlice::new(&waiting)])?;
+        self.appender.committed.store(self.log.end.0, Ordering::Release);
         Ok(headers)
     }
 

@@ -163,6 +163,25 @@ impl DiskFile {
         is_ext4
     }
 
+    /// Gives back the blocks of a range, which then reads as zeros.
+    ///
+    /// # Errors
+    /// `Unsupported` if the file system has no holes, and other errors of fallocate(2).
+    pub(crate) fn punch(&self, offset: u64, len: u64) -> Result<()> {
+        let flags = fs::FallocateFlags::PUNCH_HOLE | fs::FallocateFlags::KEEP_SIZE;
+        fs::fallocate(&self.file, flags, offset, len).map_err(|e| self.failed("evict from", e.into()))?;
+        if let Some(trace) = self.trace.as_ref().filter(|_| self.len().is_ok_and(|end| offset < end)) {
+            trace.record(|| IoEvent::Write(self.name.clone(), offset, vec![0; len as usize]));
+        }
+        Ok(())
+    }
+
+    /// Returns true if the byte at `offset` has no block. Source: SEEK_DATA in lseek(2).
+    pub(crate) fn is_hole(&self, offset: u64) -> bool {
+        fs::seek(&self.file, fs::SeekFrom::Data(offset))
+            .map_or_else(|e| e == Errno::NXIO, |data| data > offset)
+    }
+
     /// Asks the kernel to drop clean pages of the file from the page cache. This is a hint without errors.
     pub(crate) fn drop_cached(&self) {
         if let Err(error) = fs::fadvise(&self.file, 0, None, fs::Advice::DontNeed) {

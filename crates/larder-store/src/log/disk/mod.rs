@@ -5,6 +5,7 @@ mod file;
 
 pub(crate) use file::DiskFile;
 
+use super::format::superblock::{self, DecodedSuperblock, Superblock};
 use super::io_trace::{IoEvent, IoOperation, IoTrace};
 use larder_core::{Error, ErrorKind, Result};
 use rustix::fs::{self, FlockOperation, Mode, OFlags};
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A data directory, or another folder with files that must survive a power cut.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Disk {
     root: PathBuf,
     trace: Option<Arc<IoTrace>>,
@@ -105,6 +106,14 @@ impl Disk {
         }
     }
 
+    /// Returns the superblock, if there is an intact one that this program knows.
+    pub(crate) fn superblock(&self) -> Result<Option<Superblock>> {
+        Ok(match self.read(superblock::NAME)?.map(|bytes| Superblock::decode(&bytes)) {
+            Some(DecodedSuperblock::Whole(found)) => Some(found),
+            _ => None,
+        })
+    }
+
     /// Replaces the content of the file `name` atomically: after a power cut the file has the old or the new
     /// content.
     ///
@@ -150,6 +159,15 @@ impl Disk {
         sync().map_err(|e| unavailable_if_missing(self.failed("sync", name, e)))?;
         self.record(|| IoEvent::SyncFolder(name.to_owned()));
         Ok(())
+    }
+
+    /// Creates the data directory if there is none, and locks it for this process.
+    ///
+    /// # Errors
+    /// Same as [`Disk::lock`].
+    pub(crate) fn lock_root(&self) -> Result<DataDirLock> {
+        self.make_root()?;
+        self.lock("lock", &std::process::id().to_string())
     }
 
     /// Locks the file `name` for this process and writes `holder` into it.

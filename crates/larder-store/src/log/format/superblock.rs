@@ -3,7 +3,7 @@
 //! | offset | bytes | what |
 //! |---|---|---|
 //! | 0 | 8 | `LRDSUPER` |
-//! | 8 | 4 | version of the format, 1 to 3 |
+//! | 8 | 4 | version of the format, 1 to 4 |
 //! | 12 | 4 | state of the index: 2 usable, 3 must be rebuilt |
 //! | 16 | 16 | id of the store |
 //! | 32 | 8 | generation: number of the newest checkpoint; above 0 once there are segments |
@@ -21,6 +21,8 @@
 //! not know. The garbage collection of such a program would delete the chunks of these projects.
 //!
 //! Format 3 also has compressed META records.
+//!
+//! Format 4 has a copy, and its segments may have holes. An earlier program would take them for damage.
 //!
 //! Earlier programs do not know the list of the segments. At each start, they write a zero in its place.
 
@@ -45,6 +47,8 @@ pub(crate) enum Version {
     Two = 2,
     /// Compressed META records, too.
     Three = 3,
+    /// Holes in segments, too.
+    Four = 4,
 }
 
 /// Whether a start can use the index.
@@ -123,6 +127,7 @@ impl Superblock {
             1 => Version::One,
             2 => Version::Two,
             3 => Version::Three,
+            4 => Version::Four,
             _ => return DecodedSuperblock::Foreign,
         };
         if bytes[96..108] != chunker_bytes() {
@@ -196,13 +201,13 @@ mod tests {
             assert_eq!(Superblock::decode(&bad), DecodedSuperblock::Damaged, "bit {bit}");
         }
         let mut bytes = bytes;
-        for (version, word) in [(Version::Two, 2), (Version::Three, 3)] {
+        for (version, word) in [(Version::Two, 2), (Version::Three, 3), (Version::Four, 4)] {
             let next = Superblock { version, ..block };
             bytes = next.encode();
             assert_eq!(bytes[8..12], [word, 0, 0, 0], "earlier programs accept only lower numbers here");
             assert_eq!(Superblock::decode(&bytes), DecodedSuperblock::Whole(next));
         }
-        bytes[8] = 4;
+        bytes[8] = 5;
         let crc = crc32c::crc32c(&bytes[..124]);
         bytes[124..].copy_from_slice(&crc.to_le_bytes());
         assert_eq!(Superblock::decode(&bytes), DecodedSuperblock::Foreign);

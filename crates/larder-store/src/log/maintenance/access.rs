@@ -299,7 +299,9 @@ impl<'a> Maintenance<'a> {
             return Ok(());
         }
         let RecordLocation { position, stored_len, raw_len, flags } = location;
-        let stored = self.segments.payload(position, stored_len)?;
+        let stored = self.segments.payload(position, stored_len, |stored| {
+            self.codec.decode_chunk(id, flags, raw_len, stored.clone()).map(|_| stored)
+        })?;
         let payload_crc = crc32c::crc32c(&stored);
         let kind = RecordKind::Chunk;
         let header = Header { kind, flags, stored_len, raw_len, position, id: *id, payload_crc };

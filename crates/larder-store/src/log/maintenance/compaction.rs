@@ -10,11 +10,13 @@ use crate::log::format::record::{Header, RecordKind};
 use crate::log::record_reader::RecordReader;
 use crate::log::slot::RecordLocation;
 use crate::log::stats::GcStats;
-use larder_core::{Result, chunker};
+use larder_core::{ErrorKind, Result, chunker};
 use std::collections::BTreeMap;
 
 /// A segment is compacted if less than this share of it is live.
 pub(crate) const COMPACT_BELOW_PERCENT: u64 = 60;
+/// The same for a log with a copy: each moved byte is sent again, and may have to be fetched first.
+const COMPACT_COPIED_PERCENT: u64 = 30;
 /// The same on a full disk, until a chunk fits again: then space matters more than the writes that free it.
 const COMPACT_IF_FULL_PERCENT: u64 = 90;
 /// The number of bytes that an edit takes in a record besides its key and value.
@@ -33,12 +35,12 @@ pub(crate) fn compact_emptied(
     go_on: &dyn Fn() -> bool,
 ) -> Result<()> {
     // Later segments contain the records that are moved from now on.
-    let end = log.end().segment();
+    let (end, usual_percent) = candidates(log);
     // Counted and not measured again, because some file systems free the space of a deleted file later.
     let enough_bytes = collected.freed_bytes() + log.reserve.lacking_bytes(chunker::MAX_BYTES as u64)?;
-    for below_percent in [COMPACT_BELOW_PERCENT, COMPACT_IF_FULL_PERCENT] {
+    for below_percent in [usual_percent, COMPACT_IF_FULL_PERCENT] {
         for number in sparse_segments(log, end, used, below_percent)? {
-            let is_usual = below_percent == COMPACT_BELOW_PERCENT;
+            let is_usual = below_percent == usual_percent;
             if !go_on() || (!is_usual && collected.freed_bytes() >= enough_bytes) {
                 return Ok(());
             }
@@ -63,14 +65,22 @@ pub(crate) fn compact_emptied(
 /// or 0 if none stayed for lack of space. `used` is the same as for [`compact_emptied`].
 pub(crate) fn lacking_for_compaction(log: &Maintenance<'_>, used: &BTreeMap<u32, u64>) -> Result<u64> {
     let free_bytes = log.reserve.bytes_for_moves()?;
-    let end = log.end().segment();
-    for number in sparse_segments(log, end, used, COMPACT_BELOW_PERCENT)? {
+    let (end, usual_percent) = candidates(log);
+    for number in sparse_segments(log, end, used, usual_percent)? {
         if used.get(&number).is_some_and(|bytes| *bytes > free_bytes) {
             // The length of the whole segment is enough, regardless of the metadata in it.
             return Ok(log.segments.file(number)?.len()?.saturating_sub(free_bytes));
         }
     }
     Ok(0)
+}
+
+/// Returns the first segment that must stay, and the live share below which an earlier one is compacted.
+fn candidates(log: &Maintenance<'_>) -> (u32, u64) {
+    match log.segments.removable_before() {
+        Some(before) => (before, COMPACT_COPIED_PERCENT),
+        None => (log.end().segment(), COMPACT_BELOW_PERCENT),
+    }
 }
 
 /// Returns the segments before `end` of which live chunks take less than `below_percent`. The emptiest
@@ -165,10 +175,14 @@ fn move_live(log: &Maintenance<'_>, number: u32, oldest: bool, pace: Pace<'_>) -
     let whole = each_record(log, number, pace, |header, payload| {
         match header.kind {
             RecordKind::Chunk if log.is_current(header)? => {
-                let payload = log.segments.payload(header.position, header.stored_len);
-                let whole = payload.ok().filter(|bytes| crc32c::crc32c(bytes) == header.payload_crc);
-                let Some(payload) = whole else { return Ok(false) };
-                moved += log.move_chunk(header, &payload)?;
+                match log.segments.checked_payload(header.position, header.stored_len) {
+                    Ok(payload) => moved += log.move_chunk(header, &payload)?,
+                    // The copy may answer later.
+                    Err(error) if error.kind() == ErrorKind::Unavailable && error.errno().is_none() => {
+                        return Err(error);
+                    }
+                    Err(_) => return Ok(false),
+                }
             }
             RecordKind::Chunk if log.quarantined_at(&header.id)?.is_some() => {
                 return log.recheck_quarantined(&header.id, RecordLocation::from_header(header));

@@ -31,7 +31,12 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, pace: Pace<'_>) -> Result<ScrubSt
     recheck_all_quarantined(log, &mut progress.scrubbed)?;
     let end = log.end();
     for number in log.segments.numbers().into_iter().filter(|number| *number <= end.segment()) {
-        if log.segments.reaches(number, number) {
+        // `larder copy verify` reads what only the copy has.
+        if log.segments.reaches(number, number) && !log.segments.lacks_head(number) {
+            if log.segments.removable_before().is_some() && !has_intact_head(log, number, end)? {
+                tracing::warn!(segment = number, "damaged segment read from the copy");
+                log.segments.repair(number)?;
+            }
             scrub_segment(log, number, end, &mut progress, pace)?;
         }
     }
@@ -73,6 +78,19 @@ fn recheck_all_quarantined(log: &Maintenance<'_>, scrubbed: &mut ScrubStats) -> 
     })
 }
 
+/// Returns true if the headers and the META records of segment `number` are intact.
+fn has_intact_head(log: &Maintenance<'_>, number: u32, end: LogPosition) -> Result<bool> {
+    let mut records = RecordReader::open(log.segments, LogPosition::first_in(number)..end)?;
+    while !records.at_end() {
+        let Ok(Some(header)) = records.header() else { return Ok(false) };
+        if header.kind == RecordKind::Meta && !records.payload(&header).is_ok_and(|found| found.is_some()) {
+            return Ok(false);
+        }
+        records.skip(&header);
+    }
+    Ok(true)
+}
+
 fn scrub_segment(
     log: &mut Maintenance<'_>,
     number: u32,
@@ -96,6 +114,10 @@ fn scrub_segment(
             continue;
         };
         match header.kind {
+            RecordKind::Chunk if log.segments.is_evicted(at, header.stored_len) => {
+                records.skip(&header);
+                continue;
+            }
             RecordKind::Chunk if log.is_current(&header)? => {
                 check_chunk(log, &header.id, RecordLocation::from_header(&header), scrubbed)?;
             }

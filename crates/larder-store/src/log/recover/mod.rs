@@ -10,6 +10,7 @@ pub(crate) mod replay;
 
 use super::appender::Appender;
 use super::codec::{Codec, NO_KEY};
+use super::copied::CopiedLog;
 use super::disk::Disk;
 use super::engine::{CheckpointerState, Engine};
 use super::feed_index::FeedIndex;
@@ -44,33 +45,32 @@ const LOST_SEGMENTS_MAX: u32 = 64;
 /// # Errors
 /// `Unsupported` if another version of the program wrote it, `Denied` if the encryption key is wrong,
 /// `Corrupt` if segments are missing, and errors of the disk.
-pub(crate) fn recover(disk: Disk, settings: LogSettings, parts: &LogParts) -> Result<Engine> {
+pub(crate) fn recover(
+    disk: Disk,
+    settings: LogSettings,
+    parts: &LogParts,
+    copy: Option<Arc<CopiedLog>>,
+) -> Result<Engine> {
     [segments::FOLDER, "staging"].into_iter().try_for_each(|folder| disk.make_folder(folder))?;
     let disk = Arc::new(disk);
     let codec = Codec::new(parts.key.as_ref());
-    let boot = boot_of(&parts.boot_id);
     let (mut superblock, same_boot) = load(&disk, parts, &codec, settings.is_cache)?;
     let settings = settings.on_disk_of(disk.free_bytes()?.1);
     let reserve = Reserve::open(disk.clone(), &settings)?;
     let format = Format { store_id: superblock.store_id };
-    let segments = Arc::new(Segments::open(disk.clone(), format, superblock.has_segment_list)?);
+    // These were durable, and their holes are not what a power cut leaves.
+    let copied = LogPosition::new(copy.as_ref().map_or(0, |copy| copy.local().state.finished_before()), 0);
+    let segments = Arc::new(Segments::open(disk.clone(), format, superblock.has_segment_list, copy)?);
     let opened = usable_index(&disk, &settings, &mut superblock)?;
     let checkpoint = superblock.checkpoint;
-    let sync_failed = segments.sync_failed();
     missing_segments::check(&disk, &segments, &superblock, settings.is_cache)?;
-    if sync_failed {
-        segments.evict_cached(checkpoint.segment())?;
-    }
-    // A failed sync can lose data like a power cut.
-    let same_boot = same_boot && !sync_failed;
+    let same_boot = !after_failed_sync(&segments, checkpoint)? && same_boot;
     let rebuilt = opened.is_none();
-    let (index, quarantined) = match opened {
-        Some(usable) => (usable.index, usable.quarantined),
-        None => (Index::fresh(&disk.path(index::FOLDER), settings.index_cache_bytes)?, false),
-    };
+    let quarantined = opened.as_ref().is_some_and(|usable| usable.quarantined);
+    let index = opened.map_or_else(|| fresh_index(&disk, &settings), |usable| Ok(usable.index))?;
     let from = if rebuilt { segments.first_record() } else { checkpoint };
     let damage_at = |at: LogPosition| {
-        if same_boot || at < checkpoint { DamagePolicy::Skipped } else { DamagePolicy::Ends }
+        if same_boot || at < checkpoint.max(copied) { DamagePolicy::Skipped } else { DamagePolicy::Ends }
     };
     let mut builder = IndexBuilder::new(&index, quarantined);
     builder.spill_at = rebuilt.then_some(settings.memtable_bytes);
@@ -78,14 +78,14 @@ pub(crate) fn recover(disk: Disk, settings: LogSettings, parts: &LogParts) -> Re
     let log = LogPart { segments: &segments, codec: &codec, span, end_min: end_min(&segments, checkpoint) };
     let mut replayed = log.replay(damage_at, |found| builder.take(found))?;
     cut_torn_end(&segments, &mut replayed, checkpoint)?;
-    let tables = Memtables { active: builder.table, ..Memtables::default() };
-    let quarantined = builder.quarantined;
+    let IndexBuilder { table, quarantined, .. } = builder;
+    let tables = Memtables { active: table, ..Memtables::default() };
     log_outcome(&replayed, rebuilt, from);
     let incomplete = missing_content(&replayed, &tables, &index)?;
     // A proper close covers only earlier writes. If the disk is full, a start cannot clear the mark.
     let closed = superblock.clean && !replayed.damaged && replayed.end <= checkpoint;
     let end = cut_lost_end(&segments, &replayed, same_boot || closed, checkpoint)?;
-    superblock.boot = boot;
+    superblock.boot = boot_of(&parts.boot_id);
     superblock.clean = false;
     let version = update(&disk, &segments, &mut superblock, &replayed)?;
     segments.clear_failed_sync()?;
@@ -113,6 +113,20 @@ pub(crate) fn recover(disk: Disk, settings: LogSettings, parts: &LogParts) -> Re
         kept: Mutex::default(),
         rebuilt,
     })
+}
+
+fn fresh_index(disk: &Disk, settings: &LogSettings) -> Result<Index> {
+    Index::fresh(&disk.path(index::FOLDER), settings.index_cache_bytes)
+}
+
+/// Returns true if a sync has failed, which can lose data like a power cut. Then the log after `checkpoint`
+/// is read from the disk, not from the page cache.
+fn after_failed_sync(segments: &Segments, checkpoint: LogPosition) -> Result<bool> {
+    let has_failed = segments.sync_failed();
+    if has_failed {
+        segments.evict_cached(checkpoint.segment())?;
+    }
+    Ok(has_failed)
 }
 
 /// Writes the superblock, unless the disk is full: that must not prevent opening. With the old superblock the
@@ -203,15 +217,20 @@ fn load(disk: &Disk, parts: &LogParts, codec: &Codec, is_cache: bool) -> Result<
             }
         },
     };
-    if superblock.key_check != codec.key_check() {
-        let why = if superblock.key_check == NO_KEY {
-            "the store was created without an encryption key and accepts none"
-        } else {
-            "the store needs the encryption key that it was created with"
-        };
-        return Err(Error::denied(why));
-    }
+    check_key(&superblock, codec)?;
     Ok((superblock, same_boot))
+}
+
+/// Checks that `codec` has the encryption key of the store.
+///
+/// # Errors
+/// `Denied` if it has not.
+pub(crate) fn check_key(superblock: &Superblock, codec: &Codec) -> Result<()> {
+    match superblock.key_check {
+        check if check == codec.key_check() => Ok(()),
+        NO_KEY => Err(Error::denied("the store was created without an encryption key and accepts none")),
+        _ => Err(Error::denied("the store needs the encryption key that it was created with")),
+    }
 }
 
 /// An index that can be used.
@@ -332,7 +351,7 @@ fn has_quarantined(index: &Index) -> Result<bool> {
     Ok(first.is_some())
 }
 
-fn boot_of(id: &str) -> [u8; 16] {
+pub(crate) fn boot_of(id: &str) -> [u8; 16] {
     let hash = blake3::hash(id.as_bytes());
     hash.as_bytes()[..16].try_into().expect("16 of 32 bytes")
 }

@@ -2,6 +2,7 @@
 
 mod list;
 
+use super::copied::CopiedLog;
 use super::disk::{Disk, DiskFile};
 use super::format::position::LogPosition;
 use super::format::record::{Format, HEADER_BYTES, payload_crc};
@@ -10,12 +11,14 @@ use list::SegmentList;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The folder of the segments.
 pub(crate) const FOLDER: &str = "segments";
 /// A file that records a failed sync.
-const SYNC_FAILED: &str = "sync-failed";
+pub(crate) const SYNC_FAILED: &str = "sync-failed";
 /// The maximum number of open segments: 256 of 256 MiB hold 64 GiB.
 const OPEN_MAX: usize = 256;
 
@@ -30,14 +33,31 @@ pub(crate) struct Segments {
     open: Mutex<HashMap<u32, Arc<DiskFile>>>,
     /// Lengths of the segments before the current one, in bytes.
     lengths: Mutex<HashMap<u32, u64>>,
+    /// Has the bytes that are evicted or damaged here.
+    copy: Option<Arc<CopiedLog>>,
 }
 
 impl Segments {
-    /// Finds the segments on the disk. `has_list` is true if their list is up to date.
-    pub(crate) fn open(disk: Arc<Disk>, format: Format, has_list: bool) -> Result<Self> {
+    /// Finds the segments on the disk. `has_list` is true if their list is up to date. A missing one that
+    /// `copy` has comes back as a hole.
+    pub(crate) fn open(
+        disk: Arc<Disk>,
+        format: Format,
+        has_list: bool,
+        copy: Option<Arc<CopiedLog>>,
+    ) -> Result<Self> {
         let numbers = Mutex::new(numbers(&disk)?);
         let list = Mutex::new(SegmentList::open(disk.clone(), format, has_list)?);
-        Ok(Self { disk, format, list, numbers, open: Mutex::default(), lengths: Mutex::default() })
+        let segments =
+            Self { disk, format, list, numbers, open: Mutex::default(), lengths: Mutex::default(), copy };
+        for number in segments.missing() {
+            if let Some(copy) = segments.copy.as_ref().filter(|copy| copy.finished_len(number).is_some()) {
+                copy.allow_holes()?;
+                segments.numbers.lock().insert(number);
+                segments.replace_with_hole(number)?;
+            }
+        }
+        Ok(segments)
     }
 
     /// Returns the format of the headers.
@@ -121,6 +141,20 @@ impl Segments {
         if number == end.segment() { Ok(end.offset().into()) } else { self.file(number)?.len() }
     }
 
+    /// Returns the number of each segment that has bytes of `span`, with their offsets. The log must not end
+    /// before `span` does.
+    pub(crate) fn ranges(&self, span: Range<LogPosition>) -> Result<Vec<(u32, Range<u32>)>> {
+        let Range { start, end } = span;
+        let numbers: Vec<u32> = self.numbers.lock().range(start.segment()..).copied().collect();
+        let mut ranges = Vec::new();
+        for number in numbers.into_iter().take_while(|number| *number <= end.segment()) {
+            let from = if number == start.segment() { start.offset() } else { 0 };
+            ranges.push((number, from..self.length(number, end)? as u32));
+        }
+        ranges.retain(|(_, range)| !range.is_empty());
+        Ok(ranges)
+    }
+
     /// Returns true if all segments from `from` to `to` exist.
     pub(crate) fn reaches(&self, from: u32, to: u32) -> bool {
         from <= to && self.numbers.lock().range(from..=to).count() as u64 == u64::from(to - from) + 1
@@ -140,6 +174,7 @@ impl Segments {
         }
         self.numbers.lock().insert(number);
         self.keep_open(number, &file);
+        self.touch(number);
         Ok(file)
     }
 
@@ -153,6 +188,13 @@ impl Segments {
         }
         let file = Arc::new(self.disk.open(&name(number))?);
         self.keep_open(number, &file);
+        Ok(file)
+    }
+
+    /// Does the same as [`Segments::file`], and fetches the head of the segment if that is evicted.
+    pub(crate) fn file_with_head(&self, number: u32) -> Result<Arc<DiskFile>> {
+        let file = self.file(number)?;
+        self.copy.iter().try_for_each(|copy| copy.fetch_head(number, &file))?;
         Ok(file)
     }
 
@@ -214,41 +256,139 @@ impl Segments {
         self.disk.sync_folder(FOLDER)
     }
 
-    /// Reads the `len` bytes of payload after the header at `position`.
+    /// Reads `len` bytes at `start` from the disk.
     ///
     /// # Errors
     /// `NotFound` if the segment does not exist, `Corrupt` if it is too short, and other errors of the disk.
-    pub(crate) fn payload(&self, position: LogPosition, len: u32) -> Result<Vec<u8>> {
-        let at = u64::from(position.offset()) + HEADER_BYTES as u64;
-        let bytes = self.file(position.segment())?.read_at(at, len as usize)?;
-        if bytes.len() == len as usize {
+    pub(crate) fn exact(&self, start: LogPosition, len: usize) -> Result<Vec<u8>> {
+        let bytes = self.file(start.segment())?.read_at(start.offset().into(), len)?;
+        if bytes.len() == len {
             return Ok(bytes);
         }
-        Err(Error::corrupt(format!("record {position} is truncated")))
+        Err(Error::corrupt(format!("the log is truncated after {start}")))
     }
 
-    /// Does the same as [`Segments::payload`], and compares the payload with the checksum in its header. If
-    /// another part of the header is damaged, the payload may still be intact. A chunk does not need that,
-    /// because its body is compared with its id.
+    /// Returns what `verify` makes of the `len` bytes of payload after the header at `position`.
+    ///
+    /// # Errors
+    /// Returns errors of [`Segments::exact`] and of `verify`; with a copy, errors of the object store.
+    pub(crate) fn payload<T>(
+        &self,
+        position: LogPosition,
+        len: u32,
+        verify: impl Fn(Vec<u8>) -> Result<T>,
+    ) -> Result<T> {
+        self.verified(LogPosition(position.0 + HEADER_BYTES as u64), len, verify)
+    }
+
+    /// Returns the payload of a record, and compares it with the checksum in its header. If another part of
+    /// the header is damaged, the payload may still be intact.
     ///
     /// # Errors
     /// Same as [`Segments::payload`]; `Corrupt` if the payload or its checksum is damaged.
     pub(crate) fn checked_payload(&self, position: LogPosition, len: u32) -> Result<Vec<u8>> {
-        let len = HEADER_BYTES + len as usize;
-        let mut header = self.file(position.segment())?.read_at(position.offset().into(), len)?;
-        if header.len() < len {
-            return Err(Error::corrupt(format!("record {position} is truncated")));
+        self.verified(position, HEADER_BYTES as u32 + len, |mut header| {
+            let payload = header.split_off(HEADER_BYTES);
+            if header.as_array().map(payload_crc) != Some(crc32c::crc32c(&payload)) {
+                return Err(Error::corrupt(format!("record {position} is damaged")));
+            }
+            Ok(payload)
+        })
+    }
+
+    /// Reads and verifies `len` bytes at `start`. If that fails, takes them from the copy, and writes them
+    /// back.
+    fn verified<T>(&self, start: LogPosition, len: u32, verify: impl Fn(Vec<u8>) -> Result<T>) -> Result<T> {
+        self.touch(start.segment());
+        let error = match self.exact(start, len as usize).and_then(&verify) {
+            Ok(found) => return Ok(found),
+            Err(error) => error,
+        };
+        // After a compaction, the caller finds the record in its new place.
+        let copy = self.copy.as_ref().filter(|_| self.reaches(start.segment(), start.segment()));
+        let Some(copy) = copy else { return Err(error) };
+        let is_evicted =
+            self.lacks_head(start.segment()) || self.is_hole(LogPosition(start.0 + u64::from(len / 2)));
+        let Some(bytes) = copy.read(start, len)? else { return Err(error) };
+        let found = verify(bytes.clone())?;
+        copy.count_fetched(start, is_evicted);
+        if (!is_evicted || copy.has_room(len.into()))
+            && let Err(error) =
+                self.file(start.segment()).and_then(|file| copy.write_back(&file, start, &bytes))
+        {
+            tracing::debug!(%error, "fetched record not written back");
         }
-        let payload = header.split_off(HEADER_BYTES);
-        if header.as_array().map(payload_crc) != Some(crc32c::crc32c(&payload)) {
-            return Err(Error::corrupt(format!("record {position} is damaged")));
+        Ok(found)
+    }
+
+    /// Returns true if only the copy has the `len` bytes of payload after the header at `position`.
+    pub(crate) fn is_evicted(&self, position: LogPosition, len: u32) -> bool {
+        self.is_hole(LogPosition(position.0 + HEADER_BYTES as u64 + u64::from(len / 2)))
+    }
+
+    fn is_hole(&self, at: LogPosition) -> bool {
+        let is_finished = self.copy.as_ref().is_some_and(|copy| copy.finished_len(at.segment()).is_some());
+        is_finished && self.file(at.segment()).is_ok_and(|file| file.is_hole(at.offset().into()))
+    }
+
+    /// Returns true if segment `number` is evicted as a whole.
+    pub(crate) fn lacks_head(&self, number: u32) -> bool {
+        self.copy
+            .as_ref()
+            .is_some_and(|copy| self.file(number).is_ok_and(|file| copy.lacks_head(number, &file)))
+    }
+
+    /// Writes the headers and the short records of segment `number` again, from the copy. Returns false if
+    /// there is no copy of it.
+    pub(crate) fn repair(&self, number: u32) -> Result<bool> {
+        let Some(copy) = &self.copy else { return Ok(false) };
+        let file = self.file(number)?;
+        // A file that was cut gets a hole in place of its end.
+        if let Some(len) = copy.finished_len(number) {
+            copy.allow_holes()?;
+            file.truncate(len.into())?;
         }
-        Ok(payload)
+        copy.write_head(number, &file)
+    }
+
+    /// Returns `None` without a copy. Else returns the number of the first segment that must not be deleted,
+    /// because the copy may lack it.
+    pub(crate) fn removable_before(&self) -> Option<u32> {
+        let before = self.copy.as_ref().map(|copy| copy.removable_before.load(Ordering::Acquire));
+        before.filter(|before| *before < u32::MAX)
+    }
+
+    /// Replaces finished segment `number` with a hole of its length. Readers that have it open can continue.
+    pub(crate) fn replace_with_hole(&self, number: u32) -> Result<()> {
+        // Held to the end, so that a deleted segment does not come back.
+        let _list = self.list.lock();
+        let len = self.copy.as_ref().and_then(|copy| copy.finished_len(number));
+        let Some(len) = len.filter(|_| self.reaches(number, number)) else { return Ok(()) };
+        let fresh = format!("{FOLDER}/hole");
+        let file = self.disk.create(&fresh)?;
+        file.truncate(len.into())?;
+        file.sync()?;
+        self.disk.rename(&fresh, &name(number))?;
+        let file = Arc::new(self.disk.open(&name(number))?);
+        self.keep_open(number, &file);
+        self.open.lock().insert(number, file);
+        self.sync_names()
+    }
+
+    /// Returns the bytes of the disk that segment `number` occupies; 0 if it does not exist.
+    pub(crate) fn occupied_bytes(&self, number: u32) -> u64 {
+        // Source: st_blocks in stat(2).
+        std::fs::metadata(self.disk.path(&name(number))).map_or(0, |file| file.blocks() * 512)
+    }
+
+    fn touch(&self, number: u32) {
+        self.copy.iter().for_each(|copy| copy.touch(number));
     }
 
     /// Returns the record at `position`, a header and `len` bytes of payload, if all of it is in the page
     /// cache.
     pub(crate) fn cached_record(&self, position: LogPosition, len: u32) -> Option<Vec<u8>> {
+        self.touch(position.segment());
         let file = self.file(position.segment()).ok()?;
         file.read_cached(position.offset().into(), HEADER_BYTES + len as usize)
     }
@@ -272,7 +412,8 @@ impl Segments {
             let victim = open.keys().copied().find(|n| *n != number);
             victim.and_then(|victim| open.remove(&victim));
         }
-        open.insert(number, file.clone());
+        // A reader that opened a file before it was replaced must not bring it back.
+        open.entry(number).or_insert_with(|| file.clone());
     }
 }
 
@@ -287,11 +428,11 @@ pub(crate) fn format_on(disk: &Disk) -> Result<Option<Format>> {
     Ok(None)
 }
 
-fn name(number: u32) -> String {
+pub(crate) fn name(number: u32) -> String {
     format!("{FOLDER}/{number:08}")
 }
 
-fn numbers(disk: &Disk) -> Result<BTreeSet<u32>> {
+pub(crate) fn numbers(disk: &Disk) -> Result<BTreeSet<u32>> {
     let failed = |e| Error::io(format!("list {FOLDER}"), e);
     let mut numbers = BTreeSet::new();
     for entry in std::fs::read_dir(disk.path(FOLDER)).map_err(failed)? {
@@ -310,7 +451,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let disk = Disk::new(folder.path().to_owned(), None);
         disk.make_folder(FOLDER).expect("the folder is created");
-        let segments = Segments::open(Arc::new(disk), Format { store_id: [1; 16] }, false);
+        let segments = Segments::open(Arc::new(disk), Format { store_id: [1; 16] }, false, None);
         let segments = segments.expect("no segments");
         let opened = segments.create(1, 0).expect("segment was created");
         segments.remove(1).expect("the name is removed");
