@@ -174,11 +174,11 @@ impl Progress {
         true
     }
 
-    /// Begins to fetch the chunks of the next batch that only a device has. Returns `None` if nothing is
-    /// missing.
+    /// Begins to fetch the chunks of the next batch that only a device or the copy has. Returns `None` if
+    /// nothing is missing.
     fn fetch(&self) -> Option<Arrival> {
         let Frames { drive, chunks, .. } = &self.frames;
-        if !drive.held().any() {
+        if !drive.held().may_fetch() {
             return None;
         }
         let rest = &chunks[self.at..];
@@ -196,7 +196,7 @@ impl Progress {
     /// Adds at least one frame, and more until the batch has [`BATCH_BYTES`].
     fn batch(&mut self, into: &mut VecDeque<Bytes>) -> Result<()> {
         let mut bytes = 0;
-        let count_max = if self.frames.drive.held().any() { FETCHED } else { usize::MAX };
+        let count_max = if self.frames.drive.held().may_fetch() { FETCHED } else { usize::MAX };
         let end = self.at.saturating_add(count_max);
         while bytes < BATCH_BYTES
             && self.at < end

@@ -139,11 +139,11 @@ impl FileReader {
         read_extent(self.try_extent(offset)?, offset, end.saturating_sub(offset), body).ok()?
     }
 
-    /// Fetches the next bytes of `range` if only a device has them, and then calls `then`, so that no thread
-    /// waits for the device. Returns false, and does not call `then`, if they can be read at once, or if a
+    /// Fetches the next bytes of `range` if only a device or the copy has them, and then calls `then`, so
+    /// that no thread waits. Returns false, and does not call `then`, if they can be read at once, or if a
     /// read will report why not.
     pub fn fetch_next(&self, range: Range<u64>, then: impl FnOnce(Result<()>) + Send + 'static) -> bool {
-        if !self.drive.held().any() {
+        if !self.drive.held().may_fetch() {
             return false;
         }
         let mut listed: Vec<ChunkId> = Vec::new();

@@ -185,9 +185,15 @@ impl HeldContents {
         Ok(is_lacking.get())
     }
 
+    /// Returns true if only a device or the copy may have some chunks, so that
+    /// [`HeldContents::fetch_missing`] is worth a call.
+    pub fn may_fetch(&self) -> bool {
+        self.any() || self.parts.chunks.has_evicted()
+    }
+
     /// Fetches the chunks in `needed` that this drive lacks, and then calls `then`, so that a later read has
     /// them without waiting. Those in `soon` follow. Returns false, and does not call `then`, if nothing in
-    /// `needed` has to be fetched from a device.
+    /// `needed` has to be fetched from a device or from the copy.
     ///
     /// # Errors
     /// `then` gets `Unavailable` if they did not arrive in time, and `Corrupt`.
@@ -198,7 +204,11 @@ impl HeldContents {
         soon: &[ChunkId],
         then: impl FnOnce(Result<()>) + Send + 'static,
     ) -> bool {
-        let Some(fetch) = self.fetch() else { return false };
+        let Some(then) = self.parts.chunks.fetch(needed, Box::new(then)) else {
+            self.parts.chunks.prefetch(soon);
+            return true;
+        };
+        let Some(fetch) = self.fetch().filter(|_| self.any()) else { return false };
         // The read itself reports an error of the index.
         let mut lacking = self.parts.chunks.missing(needed).unwrap_or_default();
         lacking.retain(|id| fetch.arrived(id, 0).is_none());
