@@ -31,6 +31,8 @@ impl DiskFile {
             let bytes = parts.iter().flat_map(|part| part.iter().copied()).collect();
             trace.record(|| IoEvent::Write(self.name.clone(), offset, bytes));
         }
+        // Skips empty parts, of which pwritev(2) would write nothing.
+        IoSlice::advance_slices(&mut parts, 0);
         while !parts.is_empty() {
             match rustix::io::pwritev(&self.file, parts, offset) {
                 Ok(0) => return Err(self.failed("write", io::ErrorKind::WriteZero.into())),
