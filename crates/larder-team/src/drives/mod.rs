@@ -183,14 +183,20 @@ impl Drives {
     /// `Corrupt` for damaged data; errors of the store.
     pub fn purge_deleted(&self, actor: &Actor) -> Result<usize> {
         let mut count = 0;
-        self.records.each(|Versioned { record: project, .. }: Versioned<Project>| {
-            if !project.is_purged {
-                count +=
-                    self.open(project.number)?.history().purge_deleted_in(actor, &DrivePath::default())?;
-            }
+        self.each(|drive| {
+            count += drive.history().purge_deleted_in(actor, &DrivePath::default())?;
             Ok(())
         })?;
         Ok(count)
+    }
+
+    /// Calls `visit` with the drive of each project, also of deleted ones that can still be restored.
+    pub fn each(&self, mut visit: impl FnMut(&Arc<Drive>) -> Result<()>) -> Result<()> {
+        self.records.each(
+            |Versioned { record: project, .. }: Versioned<Project>| {
+                if project.is_purged { Ok(()) } else { visit(&self.open(project.number)?) }
+            },
+        )
     }
 
     fn maintain(&self, project: &Project) -> Result<usize> {
