@@ -5,6 +5,7 @@
 //! longer histories.
 
 use crate::actor;
+use crate::copy::status::{CopyAnswer, Role};
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::Drive;
@@ -90,11 +91,15 @@ impl Health {
         let ends_soon = certificate.is_some_and(|valid| {
             valid.time_until_due(now).is_none() && valid.end.secs() - now.secs() < CERTIFICATE_MIN_S
         });
+        let copy = CopyAnswer::read(&self.opened).unwrap_or_default();
         let checks = [
+            (HealthWarning::Replaced, copy.role == Role::Replaced),
+            (HealthWarning::PastView, copy.role == Role::View),
             (HealthWarning::MissingSegments, store.missing_segments().is_some()),
             (HealthWarning::DamagedFiles, scrub.as_ref().is_some_and(|scrub| scrub.damaged_files > 0)),
             (HealthWarning::IncompleteScrub, scrub.as_ref().is_some_and(|scrub| !scrub.is_complete)),
             (HealthWarning::NotStored, !drive.unsaved().list().is_empty()),
+            (HealthWarning::CopyLate, copy.is_late()),
             (HealthWarning::LowSpace, available_bytes < FREE_MIN_BYTES),
             (HealthWarning::CertificateEnds, ends_soon),
             (HealthWarning::FewOpenFiles, open_files_max() < OPEN_FILES_MIN),

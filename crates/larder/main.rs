@@ -10,6 +10,7 @@ mod cli;
 mod clock;
 mod config;
 mod control;
+mod copy;
 mod daemon;
 mod drive;
 mod health;

@@ -51,7 +51,7 @@ pub fn parse_end(text: &str, now: Timestamp) -> Result<Timestamp> {
 }
 
 /// Returns the nanoseconds of a duration such as `2h`, or `None` for other text.
-fn duration_ns(text: &str) -> Option<i64> {
+pub fn duration_ns(text: &str) -> Option<i64> {
     UNITS.iter().find_map(|(unit, seconds)| {
         let count: i64 = text.trim().strip_suffix(unit)?.parse().ok()?;
         (count >= 0).then(|| count.saturating_mul(*seconds).saturating_mul(1_000_000_000))

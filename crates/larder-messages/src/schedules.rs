@@ -18,6 +18,8 @@ pub enum ServerTask {
     GarbageCollection,
     /// Counts the events of the audit log since the last report.
     AuditReport,
+    /// Tries a restore from the copy of the drive.
+    RestoreDrill,
 }
 
 /// The resolution of a conflict: the content of a file that was changed on both sides.

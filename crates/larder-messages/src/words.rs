@@ -91,7 +91,7 @@ pub fn short_month_or_null() -> ObjectBuilder {
 
 /// Tasks of the server, or `null` for a schedule of a device.
 pub fn server_task_or_null() -> ObjectBuilder {
-    one_of_or_null(&["scrub", "garbage_collection", "audit_report"])
+    one_of_or_null(&["scrub", "garbage_collection", "audit_report", "restore_drill"])
 }
 
 /// Resolutions of conflicts, or `null` for the default of the device.
@@ -144,7 +144,13 @@ mod tests {
             [ScheduleType::Daily, ScheduleType::Weekly, ScheduleType::Monthly, ScheduleType::OnChange];
         check(schedule_type(), &types);
         check(short_month_or_null(), &[Some(ShortMonth::LastDay), Some(ShortMonth::Skip), None]);
-        let tasks = [ServerTask::Scrub, ServerTask::GarbageCollection, ServerTask::AuditReport].map(Some);
+        let tasks = [
+            ServerTask::Scrub,
+            ServerTask::GarbageCollection,
+            ServerTask::AuditReport,
+            ServerTask::RestoreDrill,
+        ]
+        .map(Some);
         check(server_task_or_null(), &[&tasks[..], &[None]].concat());
         let resolutions =
             [Resolution::KeepBoth, Resolution::KeepNewest, Resolution::KeepLocal, Resolution::KeepServer];

@@ -150,10 +150,13 @@ fn warnings() -> ArrayBuilder {
 
 fn warning() -> ObjectBuilder {
     words::one_of(&[
+        "replaced",
+        "past_view",
         "missing_segments",
         "damaged_files",
         "incomplete_scrub",
         "not_stored",
+        "copy_late",
         "low_space",
         "certificate_ends",
         "few_open_files",
@@ -168,10 +171,13 @@ mod tests {
     fn warnings_are_the_words_that_values_become() {
         use HealthWarning::*;
         let all = [
+            Replaced,
+            PastView,
             MissingSegments,
             DamagedFiles,
             IncompleteScrub,
             NotStored,
+            CopyLate,
             LowSpace,
             CertificateEnds,
             FewOpenFiles,

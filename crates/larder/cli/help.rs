@@ -15,10 +15,14 @@ const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Settings that belong in the configuration file. Only man pages and the guide show them as options.
-const SETTINGS: [&str; 24] = [
+const SETTINGS: [&str; 28] = [
     "audit_days",
     "cache_mib",
+    "copy_keep",
+    "copy_lag",
+    "copy_local_size",
     "direct_port",
+    "drive_size",
     "indexers",
     "oidc_client_id",
     "oidc_client_secret",

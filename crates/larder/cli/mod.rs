@@ -3,7 +3,7 @@
 //! The documentation of commands and arguments is the text of `larder --help`.
 //!
 //! - `commands` has a module for each command, with its arguments and implementation; `team` has those about
-//!   people.
+//!   people, and `drive_copy` those about the copy of a drive.
 //! - `context` has what all commands share; `target` and `project_path` find the drive or server that they
 //!   use.
 //! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, which `escape` protects
@@ -13,6 +13,7 @@
 
 pub mod commands;
 pub mod context;
+pub mod drive_copy;
 pub mod escape;
 pub mod failure;
 pub mod help;

@@ -3,6 +3,7 @@
 //! Ctrl-C.
 
 use super::escape;
+use crate::config::key_file::key_in;
 use larder_core::{Error, Result};
 use larder_team::PASSWORD_MAX_BYTES;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
@@ -57,6 +58,19 @@ pub fn password_change() -> Result<(String, String)> {
         return Err(Error::invalid("the new password was repeated differently"));
     }
     Ok((current, new))
+}
+
+/// Asks for the key of a copy on the terminal, without echo.
+///
+/// # Errors
+/// `Invalid` without a terminal, and for other text than a key.
+pub fn copy_key() -> Result<[u8; 32]> {
+    if !std::io::stdin().is_terminal() {
+        let advice = "name its file with --copy-key, or put its digits into LARDER_COPY_KEY";
+        return Err(Error::invalid("--from needs the key of the copy").advise(advice));
+    }
+    let key = key_in(&ask_password("Key of the copy: ")?);
+    key.ok_or_else(|| Error::invalid("the key of a copy has 64 hexadecimal digits"))
 }
 
 /// Reads standard input, which contains `passwords` lines, without the last line feed.

@@ -3,12 +3,16 @@
 //! Each mistake is reported in one line that names the flag, or the file and the key.
 //!
 //! - `options` defines the flags and variables. `server` has the settings of a server, `certificate` those
-//!   of its certificate, and `provider` those of log-ins.
+//!   of its certificate, `provider` those of log-ins, and `copy` those of the copy. `key_file` reads keys.
+//! - `copy_record` is what a data directory remembers of its copy.
 //! - `paths` finds the directories of this user. `data_directory` creates and checks that of a drive.
 //! - `logging` starts the log; `shown` lists the settings for a report, and `recorded` for the audit log.
 
 mod certificate;
+pub mod copy;
+pub mod copy_record;
 pub mod data_directory;
+pub mod key_file;
 pub mod logging;
 pub mod options;
 pub mod paths;
@@ -17,6 +21,7 @@ pub mod recorded;
 pub mod server;
 pub mod shown;
 
+use copy_record::DriveCopy;
 use larder_core::{Error, Result};
 use larder_drive::fetch;
 use larder_policy::parse_size;
@@ -76,6 +81,13 @@ struct ConfigFile {
     room_bandwidth: Option<String>,
     room_file_max: Option<String>,
     room_types: Option<String>,
+    copy: Option<String>,
+    copy_key: Option<PathBuf>,
+    copy_lag: Option<String>,
+    copy_keep: Option<String>,
+    copy_local_size: Option<String>,
+    drive_size: Option<String>,
+    from: Option<String>,
     encryption_key: Option<PathBuf>,
     history_days: Option<u32>,
     audit_days: Option<u32>,
@@ -132,6 +144,8 @@ pub struct StoreSettings {
     pub keeps_pinned: bool,
     /// The first port for peers, or 0 for any; `None` if the device has no peers.
     pub peer_port: Option<u16>,
+    /// The copy with which a server starts. With `None`, a drive opens with the one that it remembers.
+    pub copy: Option<DriveCopy>,
 }
 
 impl Config {
@@ -219,6 +233,7 @@ impl Config {
             audit_ns: i64::from(audit_days) * DAY_NS,
             cache_bytes: cache_mib as usize * (1 << 20),
             keeps_pinned: true,
+            copy: None,
             peer_port: self
                 .has_peers(common)
                 .then(|| common.direct_port.or(self.file.direct_port).unwrap_or(0)),

@@ -161,9 +161,43 @@ pub struct ServerOptions {
     pub room_types: Option<String>,
     #[command(flatten)]
     pub provider: ProviderOptions,
+    #[command(flatten)]
+    pub copy: CopyOptions,
     /// Run in the background once ready
     #[arg(long)]
     pub daemon: bool,
+}
+
+/// Options of the copy of a drive in an S3 bucket.
+#[derive(Args, Debug, Clone, Default)]
+pub struct CopyOptions {
+    /// Keep an encrypted copy of the drive at s3://BUCKET/PREFIX, which also lets it grow beyond its disk.
+    /// Needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for other stores than Amazon's
+    #[arg(long, env = "LARDER_COPY", value_name = "URL")]
+    pub copy: Option<String>,
+    /// Key file (64 hex digits) of the copy; the variable may also hold the digits [default: a new key]
+    #[arg(long, env = "LARDER_COPY_KEY", value_name = "FILE")]
+    pub copy_key: Option<PathBuf>,
+    /// Time after which changes are sent to the copy [default: 60s]
+    #[arg(long, env = "LARDER_COPY_LAG", value_name = "TIME")]
+    pub copy_lag: Option<String>,
+    /// Time for which the copy keeps the past of the drive [default: 30d]
+    #[arg(long, env = "LARDER_COPY_KEEP", value_name = "TIME")]
+    pub copy_keep: Option<String>,
+    /// Size on the disk above which files are only in the copy, or off to use the whole disk [default: off]
+    #[arg(long, env = "LARDER_COPY_LOCAL_SIZE", value_name = "SIZE")]
+    pub copy_local_size: Option<String>,
+    /// Size of a drive with a copy, as `df` and devices see it [default: 100TiB]
+    #[arg(long, env = "LARDER_DRIVE_SIZE", value_name = "SIZE")]
+    pub drive_size: Option<String>,
+    /// Get the drive from its copy at s3://BUCKET/PREFIX if the data directory has none, and go on with that
+    /// copy. Stop the former server first
+    #[arg(long, env = "LARDER_FROM", value_name = "URL")]
+    pub from: Option<String>,
+    /// With --from, only show the drive as it was then, such as "2026-11-20 18:00" or 2h (ago). Changes go
+    /// nowhere, and the real server goes on
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<String>,
 }
 
 /// Options of log-ins with an OpenID provider.

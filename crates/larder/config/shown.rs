@@ -21,6 +21,10 @@ pub fn shown(store: &StoreSettings, server: Option<&ServerSettings>) -> Value {
         "conflicts": format!("{:?}", store.conflicts),
         "indexers": store.indexers.as_ref().map(Vec::len),
         "has_peers": store.peer_port.is_some(),
+        "copy": store.copy.as_ref().map(|copy| json!({
+            "numbers": copy.record.numbers,
+            "is_view": copy.record.view.is_some(),
+        })),
         "server": server.map(|server| json!({
             "port": server.listen.port(),
             "is_local_only": server.listen.ip().is_loopback(),

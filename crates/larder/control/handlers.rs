@@ -6,7 +6,7 @@ use super::fetches::FetchOptions;
 use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, encoded};
 use super::rules::{RulesAnswer, RulesEditor};
 use super::store::{self, GcAnswer, RebuildAnswer, ScrubAnswer};
-use super::{conflicts, fetches, residency};
+use super::{conflicts, copy, fetches, residency};
 use crate::actor;
 use crate::config::options::MountPolicy;
 use crate::drive::mounts::Mounts;
@@ -137,6 +137,7 @@ impl Operator {
             }
             ControlRequest::Remount { dir, options } => encoded(self.remount(dir, &options)),
             ControlRequest::Umount { dir } => encoded(self.unmount(dir)),
+            ControlRequest::Copy { request } => copy::execute(opened, request, progress),
             ControlRequest::Store(request) => self.maintain(request, progress),
             ControlRequest::Rest { call, user } => self.call(&call, user),
             ControlRequest::RestOnDrive { call } => call.run_on(drive, actor::server(), None),

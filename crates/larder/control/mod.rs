@@ -4,14 +4,15 @@
 //! - `json_path` writes paths of this machine into both.
 //! - `rest` passes what is about a drive, its projects and its people to the handlers of the REST API.
 //! - `handlers` executes what belongs to the process. Each subject has a module with its answers: `status`,
-//!   `conflicts`, `fetches`, `limits`, `manifest`, `residency` (`larder free` and `admin why`), `rules` and
-//!   `store`.
+//!   `conflicts`, `copy`, `fetches`, `limits`, `manifest`, `residency` (`larder free` and `admin why`),
+//!   `rules` and `store`.
 //! - `events` streams the events of a drive.
 //! - `publication` finds the processes that publish local folders.
 //! - `handover` passes a mount that root made to a server that may not mount.
 
 pub mod client;
 pub mod conflicts;
+pub mod copy;
 pub mod events;
 pub mod fetches;
 pub mod handlers;

@@ -130,6 +130,8 @@ pub enum ControlRequest {
     },
     /// Make a call of the REST API that needs nothing but the open drive, which may be a mirror.
     RestOnDrive { call: RestCall },
+    /// Show or maintain the copy of the drive in a bucket.
+    Copy { request: CopyRequest },
     /// Maintain the store.
     #[serde(untagged)]
     Store(StoreRequest),
@@ -159,6 +161,19 @@ pub enum StoreRequest {
     },
     /// Show storage statistics.
     Stats,
+}
+
+/// A command about the copy, as `larder copy --help` describes it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CopyRequest {
+    Status,
+    Send,
+    Verify,
+    Drill,
+    Evict,
+    Prune { force: bool },
+    Stop,
 }
 
 impl From<StoreRequest> for ControlRequest {

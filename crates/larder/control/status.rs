@@ -6,6 +6,7 @@ use super::handlers::Operator;
 use super::json_path;
 use super::limits::LimitsAnswer;
 use crate::clock::tick;
+use crate::copy::status::CopyAnswer;
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
 use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, Result, Timestamp};
@@ -76,6 +77,9 @@ pub struct StatusAnswer {
     /// Says which segments of the log are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_segments: Option<String>,
+    /// The copy of the drive in a bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyAnswer>,
     pub limits: LimitsAnswer,
     /// The fetches of a mirror.
     #[serde(flatten)]
@@ -252,6 +256,7 @@ impl Operator {
             peers: self.opened().sync().and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
+            copy: CopyAnswer::read(self.opened()),
             limits: self.limits(None)?,
             transfers: fetches::transfers(self.drive(), NodeId::ROOT),
         })

@@ -2,7 +2,9 @@
 //! systemd. The status must not contain the password, because every user can read it with `systemctl status`.
 
 use super::{background, sd_notify};
-use larder_core::Result;
+use crate::config::copy_record::{DriveCopy, KEY_FILE};
+use crate::time::local;
+use larder_core::{Result, hex};
 use larder_http::proxy::public_url::note_on_name;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
@@ -35,6 +37,8 @@ pub struct Ready {
     /// Why there is no mount.
     pub no_mount: Option<String>,
     pub data: PathBuf,
+    /// The copy of the drive in a bucket.
+    pub copy: Option<DriveCopy>,
     /// The start of commands for this drive, such as `larder --data DIR`.
     pub command: String,
 }
@@ -46,7 +50,7 @@ impl Ready {
         let lines = if as_json {
             vec![self.json().to_string()]
         } else {
-            [self.facts(), self.next(), vec![self.last()]].concat()
+            [self.facts(), self.about_copy(), self.next(), vec![self.last()]].concat()
         };
         // The reader of the output may close it early, as `head` does; the process goes on.
         let _ = std::io::stdout().write_all(format!("{}\n", lines.join("\n")).as_bytes());
@@ -79,6 +83,32 @@ impl Ready {
         .into_iter()
         .flatten()
         .collect()
+    }
+
+    fn about_copy(&self) -> Vec<String> {
+        let Some(DriveCopy { record, has_new_key, .. }) = &self.copy else { return Vec::new() };
+        if let Some(view) = &record.view {
+            return vec![
+                format!("Past     the drive as it was at {}, from {}", local(&view.as_of), record.url),
+                "         This is only a view: changes here go nowhere. Do not connect devices.".to_owned(),
+            ];
+        }
+        let mut lines = vec![format!("Copy     {}", record.url)];
+        if *has_new_key {
+            lines.push(match self.new_key() {
+                Some(key) => format!("Key      {key} (shown only now)"),
+                None => format!("Key      in {}", self.data.join(KEY_FILE).display()),
+            });
+            lines
+                .push("         Keep it away from this machine: without it, the copy cannot be read.".into());
+        }
+        lines
+    }
+
+    /// Returns the key of the copy if this start has made it, unless the journal of a service would keep it.
+    fn new_key(&self) -> Option<String> {
+        let copy = self.copy.as_ref().filter(|copy| copy.has_new_key && !sd_notify::is_listening());
+        copy.map(|copy| hex::digits(&copy.record.key))
     }
 
     /// Suggests what to do next.
@@ -163,6 +193,9 @@ impl Ready {
             "projects": self.projects,
             "no_mount": self.no_mount,
             "data": shown(&self.data),
+            "copy": self.copy.as_ref().map(|copy| &copy.record.url),
+            "copy_key": self.new_key(),
+            "view_of": self.copy.as_ref().and_then(|copy| Some(&copy.record.view.as_ref()?.as_of)),
         })
     }
 

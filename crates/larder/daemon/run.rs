@@ -127,6 +127,9 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
     if let Some(mount) = &plan.mount {
         make_mount(mount, &opened, &mounts, &mut ready)?;
     }
+    // After the certificate and the first user were made, so that the first state of a copy has them.
+    opened.start_sending()?;
+    ready.copy = opened.copy().map(|(_, copy)| copy.clone());
     let serves = http_server.is_some();
     let socket = server::listen(&data)?;
     let parts = DaemonParts {

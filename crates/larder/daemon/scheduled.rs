@@ -3,7 +3,7 @@
 
 use crate::control::client::decoded;
 use crate::control::handlers::Operator;
-use crate::control::protocol::StoreRequest;
+use crate::control::protocol::{ControlRequest, CopyRequest, StoreRequest};
 use crate::control::store::ScrubAnswer;
 use larder_core::{Error, ErrorKind, Result, Stop, Timestamp};
 use larder_team::{ClaimedRun, RunOutcome, RunReport, ScheduledTask, ServerTask, Team};
@@ -104,13 +104,14 @@ fn execute(operator: &Operator, task: ServerTask, since: Timestamp) -> Result<Ru
             let counts = operator.opened().team()?.audit().report(since)?;
             return Ok(RunOutcome { counts, error: None });
         }
-        ServerTask::GarbageCollection => StoreRequest::Gc { accept_clock: false },
-        ServerTask::Scrub => StoreRequest::Scrub { rate: None },
+        ServerTask::GarbageCollection => StoreRequest::Gc { accept_clock: false }.into(),
+        ServerTask::Scrub => StoreRequest::Scrub { rate: None }.into(),
+        ServerTask::RestoreDrill => ControlRequest::Copy { request: CopyRequest::Drill },
     };
-    let answer = operator.execute(request.into(), &|_| {})?;
+    let answer = operator.execute(request, &|_| {})?;
     let trouble = match task {
         ServerTask::Scrub => decoded::<ScrubAnswer>(&answer)?.trouble(),
-        ServerTask::AuditReport | ServerTask::GarbageCollection => None,
+        ServerTask::AuditReport | ServerTask::GarbageCollection | ServerTask::RestoreDrill => None,
     };
     let error = trouble.map(|error| format!("{error}: `larder admin scrub` says more"));
     Ok(RunOutcome { error, ..RunOutcome::from_answer(&answer) })

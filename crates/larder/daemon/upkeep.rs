@@ -45,9 +45,13 @@ const CHECKPOINT_CHECK: Duration = Duration::from_secs(60);
 /// Starts the upkeep. A server, which has `counts`, also removes expired records, hashes long files, and runs
 /// scheduled tasks.
 pub fn start(operator: &Arc<Operator>, counts: Option<&Arc<HttpCounts>>) -> Vec<JoinHandle<()>> {
-    let mut tasks = vec![tokio::spawn(collect_daily(operator.clone(), counts.is_some()))];
+    let mut tasks = vec![tokio::spawn(checkpoint_in_time(operator.clone()))];
+    // A view keeps what has expired since its time, and the real server runs the schedules.
+    if operator.opened().is_view() {
+        return tasks;
+    }
+    tasks.push(tokio::spawn(collect_daily(operator.clone(), counts.is_some())));
     tasks.push(tokio::spawn(collect_when_short(operator.clone())));
-    tasks.push(tokio::spawn(checkpoint_in_time(operator.clone())));
     tasks.push(tokio::spawn(store_unsaved(operator.clone())));
     tasks.push(tokio::spawn(reports::run(operator.clone())));
     if let Some(counts) = counts {

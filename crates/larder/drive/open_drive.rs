@@ -3,26 +3,30 @@
 
 use crate::actor;
 use crate::config::StoreSettings;
+use crate::config::copy_record::DriveCopy;
 use crate::config::data_directory::{holds_drive, keep_owner, keep_private, make_private};
+use crate::config::key_file::read_key;
 use crate::config::options::{MountPolicy, PausedReads};
 use crate::config::paths::SERVICE_DATA;
+use crate::drive::copy_sender::CopySender;
 use crate::drive::mounts::parse_options;
 use crate::remote::address::RemoteAddress;
 use crate::remote::session::{MirrorParts, MirrorSettings, RemoteSession};
-use larder_core::{Error, ErrorKind, ProjectNumber, Result, hex};
+use larder_core::{Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, TaskProgress};
 use larder_drive::{Clock, Drive, DriveParts, DriveSettings};
 use larder_policy::Rate;
 use larder_store::catalog::HeldContent;
+use larder_store::log::copy::LogCopy;
 use larder_store::log::{self, LogStore};
 use larder_store::{Capacity, CapacityStore, KvCatalog, ProjectStore, Projects};
 use larder_sync::PublishSettings;
 use larder_sync::evictor::{self, Evictor};
 use larder_team::{Team, TeamParts, TeamSettings};
 use parking_lot::Mutex;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
 /// Identifies the boot. While it stays the same, everything that was written is still there. Source:
@@ -42,6 +46,10 @@ pub struct OpenDrive {
     sync: Option<RemoteSession>,
     /// Keeps a mirror within its size limit; `None` for a drive that mirrors no server.
     evictor: Option<Evictor>,
+    /// Keeps the copy up to date, in a process that keeps running.
+    sender: Mutex<Option<CopySender>>,
+    /// True after `larder copy stop`.
+    has_left_copy: AtomicBool,
 }
 
 impl OpenDrive {
@@ -51,20 +59,14 @@ impl OpenDrive {
     /// `Conflict` if another process has it open; `Invalid` for a bad key file; errors of the store.
     pub fn open(settings: &StoreSettings) -> Result<Self> {
         let data = &settings.data;
-        make_private(data)?;
-        keep_owner(data)?;
-        keep_private(data)?;
-        let key = settings.encryption_key.as_deref().map(read_key).transpose()?;
-        let boot_id = std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_string();
-        let parts = log::LogParts { boot_id, random: crate::random::fill, key, trace: None };
+        prepare_directory(data)?;
+        let copy =
+            settings.copy.clone().map_or_else(|| DriveCopy::remembered(data), |copy| Ok(Some(copy)))?;
+        let settings = StoreSettings { copy, ..settings.clone() };
         let address = RemoteAddress::read(data)?;
-        let limit = address.is_some().then(|| cache_limit_bytes(settings)).transpose()?;
+        let limit = address.is_some().then(|| cache_limit_bytes(&settings)).transpose()?;
         let tuned = limit.map_or_else(Default::default, evictor::log_settings);
-        let store = LogStore::open(data, tuned, &parts).map_err(|error| match error.kind() {
-            ErrorKind::Conflict => error
-                .advise("`larder up` or another command runs already: end it, or choose a drive with --data"),
-            _ => error,
-        })?;
+        let store = open_store(&settings, tuned)?;
         let clock = Clock::system();
         let catalog = Arc::new(KvCatalog::open(store.kv(), clock.now(), actor::ids())?);
         let projects = Arc::new(Projects::open(catalog.clone(), store.clone(), store.leases().clone())?);
@@ -111,8 +113,10 @@ impl OpenDrive {
         if let Err(error) = drive.retention().note_time() {
             tracing::debug!(%error, "start time not recorded");
         }
-        let settings = settings.clone();
-        Ok(Self { drive, store, maintenance, settings, team: Mutex::default(), sync, evictor })
+        let team = Mutex::default();
+        let sender = Mutex::default();
+        let has_left_copy = AtomicBool::new(false);
+        Ok(Self { drive, store, maintenance, settings, team, sync, evictor, sender, has_left_copy })
     }
 
     /// Opens an existing drive.
@@ -208,6 +212,36 @@ impl OpenDrive {
         &self.settings.data
     }
 
+    /// Returns the settings with which the drive was opened.
+    pub fn settings(&self) -> &StoreSettings {
+        &self.settings
+    }
+
+    /// Returns the copy of the drive with its settings, if it has one.
+    pub fn copy(&self) -> Option<(&LogCopy, &DriveCopy)> {
+        let copy = self.store.copy().zip(self.settings.copy.as_ref());
+        copy.filter(|_| !self.has_left_copy.load(Ordering::Relaxed))
+    }
+
+    /// Returns true if the drive only shows the past of its copy.
+    pub fn is_view(&self) -> bool {
+        self.copy().is_some_and(|(_, copy)| copy.record.view.is_some())
+    }
+
+    /// Keeps the copy up to date from now on, if there is one.
+    pub fn start_sending(&self) -> Result<()> {
+        if self.copy().is_some() {
+            *self.sender.lock() = Some(CopySender::start(self.store.clone(), self.data().to_owned())?);
+        }
+        Ok(())
+    }
+
+    /// Notes that the store has left its copy.
+    pub fn forget_copy(&self) {
+        self.has_left_copy.store(true, Ordering::Relaxed);
+        self.sender.lock().take();
+    }
+
     /// Returns the options for a mount of this drive: `options`, and `ro` if the server does not let this
     /// device write.
     pub fn mount_options(&self, options: &[String]) -> Vec<String> {
@@ -288,9 +322,14 @@ impl OpenDrive {
         self.drive.stop_fetching();
     }
 
-    /// Makes all data durable and closes the store.
+    /// Makes all data durable, sends it to the copy if that takes only seconds, and closes the store.
     pub fn close(&self) -> Result<()> {
         self.stop_waiting();
+        let sender = self.sender.lock().take();
+        // The next owner gets the rest from the tail, and must not wait.
+        if let Some(sender) = sender.filter(|_| self.copy().is_some_and(|(_, copy)| copy.tail.is_none())) {
+            sender.finish();
+        }
         self.store.close()
     }
 }
@@ -300,16 +339,38 @@ fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
     settings.cache_size_bytes.map_or_else(|| evictor::default_limit_bytes(&settings.data), Ok)
 }
 
-/// Reads an encryption key from a file with 64 hexadecimal digits.
-fn read_key(path: &Path) -> Result<[u8; 32]> {
-    let shown = path.display();
-    let wrong = |why: &str| Error::invalid(format!("--encryption-key: {shown} {why}"));
-    let text = std::fs::read_to_string(path)
-        .map_err(|e| wrong("cannot be read; `openssl rand -hex 32 > FILE` makes one").with_source(e))?;
-    let mode = std::fs::metadata(path).map_or(0, |data| data.permissions().mode());
-    if mode & 0o077 != 0 {
-        return Err(wrong("can be read by others: run `chmod 600` on it"));
-    }
-    let key = hex::bytes(text.trim()).and_then(|key| key.try_into().ok());
-    key.ok_or_else(|| wrong("does not hold 64 hexadecimal digits"))
+/// Creates a data directory, or checks that this process may use it.
+///
+/// # Errors
+/// `Denied` if it is another user's, or is open to others.
+pub fn prepare_directory(data: &Path) -> Result<()> {
+    make_private(data)?;
+    keep_owner(data)?;
+    keep_private(data)
+}
+
+/// Returns what a store needs from the program.
+///
+/// # Errors
+/// `Invalid` for a bad key file.
+pub fn log_parts(settings: &StoreSettings) -> Result<log::LogParts> {
+    let key = settings.encryption_key.as_ref().map(|file| read_key(file, "--encryption-key")).transpose()?;
+    let boot_id = std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_string();
+    Ok(log::LogParts { boot_id, random: crate::random::fill, key, trace: None })
+}
+
+/// Opens the store, with its copy if it has one.
+fn open_store(settings: &StoreSettings, tuned: log::LogSettings) -> Result<Arc<LogStore>> {
+    let data = &settings.data;
+    let parts = log_parts(settings)?;
+    let store = match settings.copy.clone() {
+        Some(copy) => LogStore::open_with_copy(data, tuned, &parts, copy.parts, copy.tail),
+        None => LogStore::open(data, tuned, &parts),
+    };
+    store.map_err(|error| match error.kind() {
+        ErrorKind::Conflict => {
+            error.advise("`larder up` or another command runs already: end it, or choose a drive with --data")
+        }
+        _ => error,
+    })
 }

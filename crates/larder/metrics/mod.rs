@@ -17,6 +17,7 @@ use larder_http::bandwidth::accounts::LimitPair;
 use larder_http::counts::HttpCounts;
 use larder_http::tls::Tls;
 use larder_policy::Rate;
+use larder_store::log::copy::{CopyRole, CopyStatus};
 use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -55,6 +56,9 @@ impl Metrics {
         }
         register_mounts(&mut registry, &self.mounts);
         self.register_store(&mut registry, usage);
+        if let Some((copy, _)) = self.opened.copy() {
+            register_copy(&mut registry, &copy.status());
+        }
         if let Some(sync) = self.opened.sync() {
             self.register_sync(&mut registry, sync);
         }
@@ -96,6 +100,36 @@ impl Metrics {
         counter(registry, "server_disconnects", help, sync.disconnects());
         register_calls(registry, sync);
     }
+}
+
+fn register_copy(registry: &mut Registry, status: &CopyStatus) {
+    let is_replaced = matches!(status.role, CopyRole::Replaced { .. });
+    let late_s = u64::try_from(status.late_ns / 1_000_000_000).unwrap_or(0);
+    for (name, help, value) in [
+        ("copy_complete", "1 if the drive can be restored from its copy", status.is_complete.into()),
+        ("copy_failing", "1 if the last attempt to send has failed", status.error.is_some().into()),
+        ("copy_replaced", "1 if another server has continued the drive", is_replaced.into()),
+        ("copy_late_seconds", "Age of the oldest change that is not in the copy", late_s),
+        ("copy_unsent_bytes", "Bytes that are not in the copy", status.unsent_bytes),
+        ("copy_stored_bytes", "Bytes in the bucket, with the past", status.copied_bytes + status.kept_bytes),
+        ("copy_local_bytes", "Bytes of the log on the disk", status.local_bytes),
+    ] {
+        gauge(registry, name, help, value);
+    }
+    let traffic = &status.traffic;
+    for (name, help, value) in [
+        ("copy_failures", "Requests to the bucket that failed", traffic.failures),
+        ("copy_sent_bytes", "Bytes sent to the bucket", traffic.sent_bytes),
+        ("copy_received_bytes", "Bytes received from the bucket", traffic.received_bytes),
+        ("copy_evicted_bytes", "Bytes that were freed on the disk", status.evicted_bytes),
+        ("copy_fetched_chunks", "Evicted chunks that were read", status.fetched_chunks),
+        ("copy_repaired_chunks", "Damaged chunks that the copy has replaced", status.repaired_chunks),
+    ] {
+        counter(registry, name, help, value);
+    }
+    let requests = [("PUT", traffic.puts), ("GET", traffic.gets), ("DELETE", traffic.deletes)];
+    let requests = requests.map(|(method, count)| ([("method", method)], ConstCounter::new(count)));
+    registry.register("copy_requests", "Requests to the bucket", Labelled(requests.into()));
 }
 
 fn register_calls(registry: &mut Registry, sync: &RemoteSession) {

@@ -12,7 +12,7 @@ use std::path::Path;
 /// The certificate in the data directory.
 pub const CERT: &str = "tls-cert.pem";
 /// Its private key.
-const KEY: &str = "tls-key.pem";
+pub const KEY: &str = "tls-key.pem";
 /// Addresses outside of every local network. Sources: RFC 5737 and RFC 3849.
 pub const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];

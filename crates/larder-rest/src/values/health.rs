@@ -16,7 +16,7 @@ pub struct HealthReport {
     pub started: Timestamp,
     /// The size of the files of all projects, with deleted ones until their history ends.
     pub used_bytes: u64,
-    /// The approximate bytes that still fit on the disk.
+    /// The approximate bytes that still fit on the disk, or into a drive with a copy.
     pub available_bytes: u64,
     /// The last scrub, if there was one.
     pub scrub: Option<ScrubSummary>,
@@ -45,6 +45,10 @@ pub struct ScrubSummary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthWarning {
+    /// Another server has continued the drive from its copy, so changes here are in no copy.
+    Replaced,
+    /// The server only shows the past of a drive.
+    PastView,
     /// Segments of the log are missing.
     MissingSegments,
     /// The last scrub found damaged files.
@@ -53,6 +57,8 @@ pub enum HealthWarning {
     IncompleteScrub,
     /// Programs wrote files in a mount of the server for which there is no room.
     NotStored,
+    /// Changes have not reached the copy of the drive for minutes.
+    CopyLate,
     /// The disk is nearly full.
     LowSpace,
     /// The certificate ends soon, and was not renewed.

@@ -2,14 +2,16 @@
 //! `daemon` carries out the plan that is made here. `larder mount` and `larder publish` use `plan`, too.
 
 use crate::cli::context::CliContext;
+use crate::cli::prompt;
 use crate::config::options::{Common, ServerOptions};
 use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
 use crate::config::{Config, StoreSettings};
 use crate::control::client;
 use crate::control::status::StatusAnswer;
-use crate::daemon;
-use crate::daemon::run::{DaemonPlan, MountPlan};
+use crate::copy::start;
+use crate::daemon::run::{DaemonPlan, MountPlan, run};
+use crate::daemon::{self, http_server};
 use crate::remote::address::RemoteAddress;
 use clap::Args;
 use larder_core::{Error, Result};
@@ -36,10 +38,11 @@ impl ServeArgs {
 /// Serves the drive, and mounts it if `mount` is given.
 ///
 /// # Errors
-/// `Invalid` for a data directory that mirrors a server's project; errors from opening the drive and the
-/// listening socket.
+/// `Invalid` for a data directory that mirrors a server's project; errors from opening the drive, its
+/// copy and the listening socket.
 pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountPlan>) -> Result<ExitCode> {
-    let http = Some(context.config.server(options)?);
+    let http = context.config.server(options)?;
+    let copy = context.config.copy(&options.copy)?;
     let store = context.store()?;
     if RemoteAddress::read(&store.data)?.is_some() {
         return Err(Error::invalid(format!(
@@ -51,8 +54,21 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
     if let Ok(Some(running)) = client::status(&store) {
         return Err(runs_already(&running));
     }
-    let plan = DaemonPlan { admin_password: admin_password(), ..plan(context, store, http, mount) };
-    daemon::start(plan, options.daemon)
+    if copy.url.is_some() {
+        // A server that cannot listen must not take a copy from another one.
+        drop(http_server::reserve(http.listen)?);
+    }
+    let at = options.copy.at.as_deref();
+    if context.config.restores(&options.copy) {
+        // This comes before the background, where no terminal could ask for the key.
+        start::restore(&store, &copy, at, prompt::copy_key)?;
+    } else if at.is_some() {
+        return Err(Error::invalid("--at needs --from"));
+    }
+    daemon::start_work(options.daemon, || {
+        let store = StoreSettings { copy: start::prepare(&store, &copy)?, ..store };
+        run(DaemonPlan { admin_password: admin_password(), ..plan(context, store, Some(http), mount) })
+    })
 }
 
 /// Returns the error for a drive that is served or mounted already.

@@ -7,6 +7,7 @@ use super::download::{connections, receive};
 use super::team_server::{Described, ServerOption, TeamServer};
 use super::upload::{UnfinishedUploads, send};
 use crate::cli::context::CliContext;
+use crate::cli::drive_copy::CopyCommand;
 use crate::cli::escape;
 use crate::cli::project_path::{ProjectPath, is_on_this_machine};
 use clap::Args;
@@ -21,9 +22,13 @@ use std::process::ExitCode;
 
 /// Copy files and folders to or from a project, without a mount
 ///
-/// After an interruption, the same command copies only what is missing.
+/// After an interruption, the same command copies only what is missing. The commands below are about the
+/// drive's copy in a bucket: write ./status for a file with such a name.
 #[derive(Args, Debug)]
+#[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
 pub struct CopyArgs {
+    #[command(subcommand)]
+    command: Option<CopyCommand>,
     #[command(flatten)]
     server: ServerOption,
     #[command(flatten)]
@@ -55,6 +60,15 @@ impl CopyArgs {
     /// `Invalid` for a path that is neither on this machine nor in a project; errors from [`send`] and
     /// [`receive`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
+        if let Some(command) = self.command {
+            if !self.paths.is_empty() {
+                let advice = "write ./ before a file with this name, or / after a project";
+                return Err(
+                    Error::invalid("the last word is a command about the drive's copy").advise(advice)
+                );
+            }
+            return command.run(context);
+        }
         if self.unfinished.are_meant() {
             return self.unfinished.run(context, &self.server.find(context)?);
         }

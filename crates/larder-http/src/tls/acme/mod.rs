@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The certificate with its key, in the data directory. They are one file, so that they always fit together.
-const CERTIFICATE: &str = "tls-acme.pem";
-/// The file beside it with the [`Record`].
-const RECORD: &str = "tls-acme.json";
+pub const CERTIFICATE: &str = "tls-acme.pem";
+/// The file beside it with the account at the authority.
+pub const RECORD: &str = "tls-acme.json";
 /// Maximum time until the certificate is looked at again, because the clock may change.
 const CHECK: Duration = Duration::from_secs(3600);
 /// Minimum time between two attempts. Let's Encrypt allows five failures for a name in an hour. Source:

@@ -7,6 +7,14 @@ export type Warning = Schemas["ServerStatus"]["warnings"][number];
 
 export const warnings = words<Record<Warning, [what: string, advice: string]>>({
   en: {
+    replaced: [
+      "Another server has continued this drive",
+      "Changes here are in no copy. Save the files that you need, and stop this server.",
+    ],
+    past_view: [
+      "This server shows the drive as it was earlier",
+      "Changes here go nowhere. Download what you need, and stop this server.",
+    ],
     missing_segments: [
       "A part of the drive is missing on the disk",
       "`larder admin scrub` on the server names it. Stop the server, and put it back from a backup.",
@@ -23,6 +31,10 @@ export const warnings = words<Record<Warning, [what: string, advice: string]>>({
       "Files in a mount on the server are not stored",
       "Free some space, and they are stored by themselves. `larder doctor` names them.",
     ],
+    copy_late: [
+      "New changes are not in the copy yet",
+      "Until they are, only this disk has them. `larder copy status` on the server says why.",
+    ],
     low_space: [
       "The disk is nearly full",
       "Delete for good what is in Deleted files, or give the server a larger disk.",
@@ -37,6 +49,14 @@ export const warnings = words<Record<Warning, [what: string, advice: string]>>({
     ],
   },
   de: {
+    replaced: [
+      "Ein anderer Server führt dieses Laufwerk weiter",
+      "Änderungen hier sind in keiner Kopie. Sichere die Dateien, die du brauchst, und beende diesen Server.",
+    ],
+    past_view: [
+      "Dieser Server zeigt das Laufwerk, wie es früher war",
+      "Änderungen hier gehen verloren. Lade herunter, was du brauchst, und beende diesen Server.",
+    ],
     missing_segments: [
       "Auf der Festplatte fehlt ein Teil des Laufwerks",
       "`larder admin scrub` auf dem Server nennt ihn. Beende den Server, und hole ihn aus einer Sicherung.",
@@ -52,6 +72,10 @@ export const warnings = words<Record<Warning, [what: string, advice: string]>>({
     not_stored: [
       "Dateien in einem Ordner auf dem Server sind nicht gespeichert",
       "Schaffe Platz, dann werden sie von selbst gespeichert. `larder doctor` nennt sie.",
+    ],
+    copy_late: [
+      "Neue Änderungen sind noch nicht in der Kopie",
+      "Bis dahin liegen sie nur auf dieser Festplatte. `larder copy status` auf dem Server nennt den Grund.",
     ],
     low_space: [
       "Die Festplatte ist fast voll",

@@ -3957,7 +3957,7 @@ export interface components {
             /** @description True if files that were deleted on one side are deleted on the other one, too. */
             sync_deletions?: boolean | null;
             /** @enum {string|null} */
-            task?: "scrub" | "garbage_collection" | "audit_report" | null;
+            task?: "scrub" | "garbage_collection" | "audit_report" | "restore_drill" | null;
             /** @description The time at which it runs, such as `02:00`. Only `on_change` has none. */
             time_of_day?: string | null;
             /** @description The name of the time zone, such as `Europe/Berlin`; `UTC` without it. */
@@ -4932,7 +4932,7 @@ export interface components {
             /** @description True if deletions are synchronised, too. */
             sync_deletions: boolean;
             /** @enum {string|null} */
-            task?: "scrub" | "garbage_collection" | "audit_report" | null;
+            task?: "scrub" | "garbage_collection" | "audit_report" | "restore_drill" | null;
             /** @description The time at which it runs; null for `on_change`. */
             time_of_day?: string | null;
             /** @description The name of the time zone. */
@@ -5000,7 +5000,7 @@ export interface components {
             used: number;
             version: string;
             /** @description What an admin has to deal with, the most urgent first. It is empty if all is well. */
-            warnings: ("missing_segments" | "damaged_files" | "incomplete_scrub" | "not_stored" | "low_space" | "certificate_ends" | "few_open_files")[];
+            warnings: ("replaced" | "past_view" | "missing_segments" | "damaged_files" | "incomplete_scrub" | "not_stored" | "copy_late" | "low_space" | "certificate_ends" | "few_open_files")[];
         };
         /** @description A browser in which the user is logged in. */
         SessionEntry: {

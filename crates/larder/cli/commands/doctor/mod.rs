@@ -7,6 +7,7 @@ mod public;
 
 use crate::cli::commands::status::servers::{self, ServerState};
 use crate::cli::context::CliContext;
+use crate::cli::drive_copy::{size_and_cost, summary};
 use crate::cli::escape;
 use crate::cli::output::{self, count, size};
 use crate::cli::systemd::{SERVICE, Unit};
@@ -16,15 +17,20 @@ use crate::config::paths::SERVICE_DATA;
 use crate::control::client;
 use crate::control::server::{connect, socket_path};
 use crate::control::status::StatusAnswer;
+use crate::copy::status::CopyAnswer;
 use crate::drive::mount_table;
 use crate::drive::open_drive::OpenDrive;
 use crate::health::{FREE_MIN_BYTES, OPEN_FILES_MIN, open_files_max};
 use clap::Args;
 use larder_core::{ErrorKind, Result};
+use larder_store::log::copy::has_copy;
 use serde::Serialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+/// Free space below which eviction does not keep up, or finds nothing more to evict.
+const FREE_WITH_COPY_MIN_BYTES: u64 = 16 << 20;
 
 /// Find problems that keep Larder from working on this machine
 #[derive(Args, Debug)]
@@ -72,6 +78,7 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     if let Ok(Some(status)) = client::status(settings) {
         findings.extend(not_stored(status.not_stored));
         findings.extend(incomplete_log(status.missing_segments));
+        findings.extend(status.copy.as_ref().map(copy));
     }
     let mut all = mount_table::on_top()?;
     all.retain(|mount| !is_one || (mount.is_trusted() && mount.source == *data));
@@ -133,6 +140,10 @@ fn space(data: &Path) -> Finding {
     match rustix::fs::statvfs(nearest) {
         Ok(disk) => {
             let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+            if has_copy(data) && free_bytes >= FREE_WITH_COPY_MIN_BYTES {
+                let what = format!("{} free; files move to the copy when room is needed", size(free_bytes));
+                return Finding { about, well: true, what };
+            }
             let well = free_bytes >= FREE_MIN_BYTES;
             let advice = if well {
                 ""
@@ -170,7 +181,10 @@ fn unusable(settings: &StoreSettings) -> Option<Finding> {
         return None;
     }
     let error = match OpenDrive::existing(settings) {
-        Ok(opened) => return incomplete_log(opened.store.missing_segments()),
+        Ok(opened) => {
+            let incomplete = incomplete_log(opened.store.missing_segments());
+            return incomplete.or_else(|| CopyAnswer::read(&opened).as_ref().map(copy));
+        }
         Err(error) => error,
     };
     let advice = error.hint().map(|hint| format!(": {hint}")).unwrap_or_default();
@@ -179,6 +193,14 @@ fn unusable(settings: &StoreSettings) -> Option<Finding> {
         well: false,
         what: format!("{error}{advice}"),
     })
+}
+
+fn copy(copy: &CopyAnswer) -> Finding {
+    Finding {
+        about: "copy",
+        well: copy.is_well(),
+        what: format!("{}; {}", summary(copy), size_and_cost(copy)),
+    }
 }
 
 /// Reports missing segments without which a drive works. `missing` says which ones.

@@ -3,6 +3,7 @@
 
 use crate::cli::commands::limit::{mode, summary};
 use crate::cli::commands::push::add_changes;
+use crate::cli::drive_copy;
 use crate::cli::output::{Fields, Table, count, duration, files, number, size};
 use crate::control::fetches::{CauseAnswer, TransferAnswer, Transfers};
 use crate::control::limits::LimitsAnswer;
@@ -42,6 +43,7 @@ pub fn drive(status: &StatusAnswer, detail: Detail) -> String {
     let deleted = if status.with_deleted { ", with deleted files" } else { "" };
     fields.add("Size", format!("{}{deleted}", size(status.used_bytes)));
     fields.add("Free", size(status.available_bytes));
+    fields.add_each("Copy", status.copy.as_ref().map(drive_copy::summary));
     if let Some(limits) = summary(&status.limits) {
         fields.add("Limits", limits);
     }

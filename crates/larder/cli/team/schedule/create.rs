@@ -30,7 +30,7 @@ pub struct CreateArgs {
     #[arg(
         long,
         value_enum,
-        value_name = "scrub|gc|audit-report",
+        value_name = "scrub|gc|audit-report|drill",
         hide_possible_values = true,
         conflicts_with_all = ["dir", "with", "keep_deleted", "sync_deletions", "resolve"]
     )]
@@ -72,6 +72,8 @@ enum TaskArg {
     Gc,
     /// Count the events of the audit log
     AuditReport,
+    /// Try a restore from the copy in the bucket
+    Drill,
 }
 
 impl CreateArgs {
@@ -92,6 +94,7 @@ impl CreateArgs {
                 TaskArg::Scrub => ServerTask::Scrub,
                 TaskArg::Gc => ServerTask::GarbageCollection,
                 TaskArg::AuditReport => ServerTask::AuditReport,
+                TaskArg::Drill => ServerTask::RestoreDrill,
             });
         } else {
             // Without a login, the error says what to do.

@@ -1,0 +1,127 @@
+//! The thread that lets the store send, evict and delete. It logs when the copy begins to fail and when it
+//! works again, not each attempt. A bucket that is away must not keep the process from ending.
+
+use crate::config::copy_record::FILES;
+use larder_core::{Result, Stop};
+use larder_drive::{Stoppable, Worker};
+use larder_policy::retry;
+use larder_store::log::LogStore;
+use larder_store::log::copy::{CopyRole, LogCopy};
+use parking_lot::{Condvar, Mutex};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+/// Interval at which the store does what is due.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Maximum time at the end of the process for sending the rest.
+const LAST_WAIT: Duration = Duration::from_secs(10);
+/// A changed certificate is sent at once, but not before the rest of the log is this short. Nothing is
+/// evicted meanwhile.
+const FLUSH_MAX_BYTES: u64 = 16 << 20;
+
+/// Keeps the copy of a store up to date, until it is dropped.
+pub struct CopySender {
+    state: Arc<SenderState>,
+    worker: Worker<SenderState>,
+}
+
+struct SenderState {
+    store: Arc<LogStore>,
+    data: PathBuf,
+    stop: Stop,
+    phase: Mutex<Phase>,
+    changed: Condvar,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Running,
+    Finishing,
+    Ended,
+}
+
+impl CopySender {
+    /// Starts the thread for the store in `data`.
+    pub fn start(store: Arc<LogStore>, data: PathBuf) -> Result<Self> {
+        let phase = Mutex::new(Phase::Running);
+        let state = Arc::new(SenderState { store, data, stop: Stop::new(), phase, changed: Condvar::new() });
+        Ok(Self { worker: Worker::spawn("larder-copy", &state, SenderState::run)?, state })
+    }
+
+    /// Sends the rest for at most [`LAST_WAIT`], and logs what is left.
+    pub fn finish(self) {
+        let state = &self.state;
+        state.advance(Phase::Finishing);
+        state.changed.wait_while_for(&mut state.phase.lock(), |phase| *phase != Phase::Ended, LAST_WAIT);
+        self.worker.end();
+        if let Some(status) = state.store.copy().map(LogCopy::status)
+            && status.unsent_bytes > 0
+            && !matches!(status.role, CopyRole::Detached)
+        {
+            let bytes = status.unsent_bytes;
+            tracing::warn!(bytes, "not in the copy yet; the next start or `larder copy send` sends it");
+        }
+    }
+}
+
+impl Stoppable for SenderState {
+    fn stop(&self) {
+        self.stop.set();
+        self.advance(Phase::Ended);
+    }
+}
+
+impl SenderState {
+    fn advance(&self, next: Phase) {
+        let mut phase = self.phase.lock();
+        *phase = next.max(*phase);
+        self.changed.notify_all();
+    }
+
+    fn run(&self) {
+        let Some(copy) = self.store.copy() else { return };
+        self.stop.during(|| {
+            self.tend(copy);
+            if !self.stop.is_set()
+                && let Err(error) = copy.flush()
+            {
+                tracing::debug!(%error, "copy not sent");
+            }
+        });
+        self.advance(Phase::Ended);
+    }
+
+    fn tend(&self, copy: &LogCopy) {
+        let mut failures = 0;
+        let mut sent_files = None;
+        loop {
+            let files = Some(self.file_times());
+            let status = copy.status();
+            let may_send = matches!(status.role, CopyRole::Unknown | CopyRole::Owner);
+            let mut outcome = copy.tend();
+            if outcome.is_ok() && may_send && files != sent_files && status.unsent_bytes <= FLUSH_MAX_BYTES {
+                outcome = copy.flush().map(|()| sent_files = files);
+            }
+            match &outcome {
+                Err(error) if failures == 0 && !self.stop.is_set() => {
+                    tracing::warn!(%error, "copy not sent; see `larder copy status`");
+                }
+                Ok(()) if failures > 0 => tracing::info!(failures, "copy is sent again"),
+                _ => {}
+            }
+            failures = if outcome.is_ok() { 0 } else { failures + 1 };
+            let pause = PERIOD.max(retry::delay(failures, retry::SYNC_CEILING, crate::random::jitter()));
+            let mut phase = self.phase.lock();
+            self.changed.wait_while_for(&mut phase, |phase| *phase == Phase::Running, pause);
+            if *phase != Phase::Running {
+                return;
+            }
+        }
+    }
+
+    /// Returns when each of the files besides the log was changed.
+    fn file_times(&self) -> [Option<SystemTime>; FILES.len()] {
+        FILES.map(|name| std::fs::metadata(self.data.join(name)).and_then(|file| file.modified()).ok())
+    }
+}
