@@ -14,7 +14,7 @@ const START: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 /// Runs the server, prints its process id, and kills it at a line of input. If the input ends without one,
 /// the test has died, and the folder is removed, too.
-const KEEPER: &str = "trap '' INT TERM HUP; garage -c garage.toml server >>log 2>&1 & echo $!; \
+const KEEPER: &str = "trap '' INT TERM HUP PIPE; garage -c garage.toml server >>log 2>&1 & echo $!; \
                       read line; kill -9 $!; wait; [ \"$line\" ] || rm -rf \"$0\"";
 
 pub(super) struct Garage {
