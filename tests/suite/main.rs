@@ -4,6 +4,7 @@ mod cli;
 mod config;
 mod support;
 mod sync;
+mod two_servers;
 mod web;
 mod server {
     mod clients;

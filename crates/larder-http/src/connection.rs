@@ -7,6 +7,7 @@
 use super::connection_access::ConnectionAccess;
 use super::connection_account::ConnectionAccount;
 use super::connection_pool::ConnectionSlot;
+use super::lease_gate::{ConnectionGate, GatedStream};
 use super::request_body::{self, UnreadBody};
 use super::router::Web;
 use super::stream::{LimitedStream, OpenSocket};
@@ -100,6 +101,7 @@ impl Connection {
         let account = Arc::new(ConnectionAccount::new(&self.accounts, self.slot.clone(), access));
         let access_lost = account.access.lost();
         let awaits_answer = &AtomicBool::new(false);
+        let gate = &self.web.gate.as_ref().map(ConnectionGate::new);
         let stream = LimitedStream::new(socket, account.clone(), self.open_socket.clone());
         let address = self.peer.ip();
         let asked = Notify::new();
@@ -115,6 +117,7 @@ impl Connection {
                 // Pinned, because the future has some 4 KB, and `await` would copy it.
                 let mut response = pin!(web.answer(request, address, &account)).await;
                 awaits_answer.store(false, Ordering::Relaxed);
+                gate.iter().for_each(|gate| gate.answered(&response));
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     open_socket.upgrade();
                     busy.0.mark_upgraded();
@@ -124,8 +127,8 @@ impl Connection {
                 Ok::<_, Infallible>(response.map(|body| AnswerBody { body, _busy: busy }))
             }
         });
-        let connection = protocol().serve_connection(TokioIo::new(stream), service).with_upgrades();
-        let mut connection = pin!(connection);
+        let stream = TokioIo::new(GatedStream::new(stream, gate.clone()));
+        let mut connection = pin!(protocol().serve_connection(stream, service).with_upgrades());
         // Each request polls the connection. `FuturesUnordered` polls this future only after it was woken,
         // because a poll takes several locks, some of which all connections share.
         let mut reasons = FuturesUnordered::from_iter([close_reason(&self.slot, access_lost, self.stop)]);

@@ -9,6 +9,7 @@
 //!   and `browser` refuses requests that pages of other sites caused. `dav_projects` finds the projects of a
 //!   WebDAV request, and `file_content` and `archives` make one of a request of the REST API. `invite_page`
 //!   is the page of an invitation; `html` has the common parts of pages.
+//! - `lease_gate` holds back answers of a server that may no longer own its drive.
 //! - `shares` serves share links to people without an account, and `nextcloud` the clients of Nextcloud.
 //! - `auth` finds the user or device that sent a request, and `openid` logs people in with a provider.
 //!   `web_client` asks that, and the authority that signs the certificate of the server.
@@ -33,6 +34,7 @@ mod file_content;
 mod framing;
 mod html;
 pub mod invite_page;
+pub mod lease_gate;
 pub mod listener;
 pub mod nextcloud;
 pub mod openid;

@@ -31,6 +31,8 @@ const RESERVED_FILES: u64 = 512;
 const CONNECTIONS_MIN: usize = 64;
 /// Maximum time at shutdown for running requests to finish.
 const DRAIN: Duration = Duration::from_secs(10);
+/// The same if another server takes over, because all clients wait until then.
+const HAND_OVER_DRAIN: Duration = Duration::from_millis(500);
 
 /// A listening socket, and what serves its connections.
 pub struct HttpListener {
@@ -97,7 +99,8 @@ impl HttpListener {
             }
         }
         let drained = async { while connections.join_next().await.is_some() {} };
-        if tokio::time::timeout(DRAIN, drained).await.is_err() {
+        let limit = if web.gate.is_some() { HAND_OVER_DRAIN } else { DRAIN };
+        if tokio::time::timeout(limit, drained).await.is_err() {
             tracing::warn!("requests aborted at shutdown");
         }
     }

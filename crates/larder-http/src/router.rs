@@ -11,6 +11,7 @@ use super::connection_account::ConnectionAccount;
 use super::counts::HttpCounts;
 use super::dav_projects::{DavAnswerer, DavProjects};
 use super::file_content;
+use super::lease_gate::{self, LeaseGate};
 use super::nextcloud::address::{AddressTarget, FilesBelow};
 use super::nextcloud::uploads::Uploads;
 use super::nextcloud::{previews, tus};
@@ -67,6 +68,8 @@ pub struct Web {
     pub guard: Arc<RequestGuard>,
     /// Counts the requests.
     pub counts: Arc<HttpCounts>,
+    /// What all answers pass, if several servers can own the drive.
+    pub gate: Option<Arc<LeaseGate>>,
 }
 
 impl Web {
@@ -85,22 +88,30 @@ impl Web {
         let method = request.method().clone();
         let path = request.uri().path();
         let is_file = is_below(path, "/dav") || is_below(path, "/remote.php");
+        let is_of_api = is_below(path, "/api");
         // Over plain HTTP, only the cookie shows that a page loads a picture or opens a socket.
         let is_of_page = browser::is_of_page(request.headers())
-            || (is_below(path, "/api") && cookie::secret(request.headers(), false).is_some());
+            || (is_of_api && cookie::secret(request.headers(), false).is_some());
         let span = {
             let path = || without_secrets(path);
             // The user is known later.
             tracing::debug_span!("request", ?id, %method, path = &*path(), user = tracing::field::Empty)
         };
+        let may_answer = self.gate.as_ref().is_none_or(|gate| gate.is_open());
         let mut response = match browser::check(&request, client.proxies, &self.guard.hosts) {
+            _ if !may_answer => lease_gate::refusal(is_of_api),
             // Pinned, because the future has some 3 KB, and `instrument` and `await` would each copy it.
             Ok(()) => pin!(self.dispatch(request, client, connection)).instrument(span.clone()).await,
             Err((status, why)) => {
                 span.in_scope(|| tracing::debug!(why, %peer, "request refused"));
-                browser::refusal((status, why), is_below(request.uri().path(), "/api"))
+                browser::refusal((status, why), is_of_api)
             }
         };
+        if let Some(gate) = self.gate.as_ref().filter(|_| may_answer)
+            && !Box::pin(gate.pass()).await
+        {
+            response = lease_gate::refusal(is_of_api);
+        }
         let is_refusal = response.status().is_client_error() || response.status().is_server_error();
         if is_file && is_refusal {
             // This layer may have refused it. The WebDAV service has set these headers already.

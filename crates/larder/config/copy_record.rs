@@ -4,10 +4,11 @@
 use super::key_file::read_key;
 use larder_core::{Error, Result, hex};
 use larder_drive::Clock;
+use larder_engines::postgres::Ownership;
 use larder_engines::s3::{S3, S3Credentials, S3Url};
 use larder_http::tls::{acme, self_signed};
 use larder_store::log::Disk;
-use larder_store::log::copy::{CopyParts, CopySettings, TailStore, has_copy};
+use larder_store::log::copy::{CopyParts, CopySettings, has_copy};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::ErrorKind;
@@ -67,7 +68,7 @@ pub struct DriveCopy {
     pub record: CopyRecord,
     pub parts: CopyParts,
     /// Holds the end of the log, if this server has just taken the drive over.
-    pub tail: Option<Arc<dyn TailStore>>,
+    pub tail: Option<Arc<Ownership>>,
     /// True if the copy begins with this start, and with a key that the operator does not know yet.
     pub has_new_key: bool,
 }

@@ -5,6 +5,7 @@
 //! - `options` defines the flags and variables. `server` has the settings of a server, `certificate` those
 //!   of its certificate, `provider` those of log-ins, and `copy` those of the copy. `key_file` reads keys.
 //! - `copy_record` is what a data directory remembers of its copy.
+//! - `database` has the setting of a drive with several servers.
 //! - `paths` finds the directories of this user. `data_directory` creates and checks that of a drive.
 //! - `logging` starts the log; `shown` lists the settings for a report, and `recorded` for the audit log.
 
@@ -12,6 +13,7 @@ mod certificate;
 pub mod copy;
 pub mod copy_record;
 pub mod data_directory;
+mod database;
 pub mod key_file;
 pub mod logging;
 pub mod options;
@@ -88,6 +90,7 @@ struct ConfigFile {
     copy_local_size: Option<String>,
     drive_size: Option<String>,
     from: Option<String>,
+    drive: Option<String>,
     encryption_key: Option<PathBuf>,
     history_days: Option<u32>,
     audit_days: Option<u32>,

@@ -163,6 +163,10 @@ pub struct ServerOptions {
     pub provider: ProviderOptions,
     #[command(flatten)]
     pub copy: CopyOptions,
+    /// Take turns with other servers of the drive, through postgres://USER@HOST/DATABASE. Needs --copy and
+    /// --copy-key; PGPASSWORD may hold the password
+    #[arg(long, env = "LARDER_DRIVE", value_name = "URL", hide_env_values = true)]
+    pub drive: Option<String>,
     /// Run in the background once ready
     #[arg(long)]
     pub daemon: bool,

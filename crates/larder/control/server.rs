@@ -8,10 +8,12 @@
 use super::events::{self, DriveEvent, EventSubscription};
 use super::handlers::Operator;
 use super::handover;
-use super::protocol::{self, ControlReply, ControlRequest};
+use super::protocol::{self, ControlReply, ControlRequest, CopyRequest};
+use crate::drive::seat;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_fuse::PassedMount;
+use larder_http::lease_gate::LeaseGate;
 use larder_http::system::accept::{self, next_connection};
 use rustix::fs::{Mode, OFlags};
 use serde::Deserialize;
@@ -95,6 +97,7 @@ pub async fn run(listener: UnixListener, operator: Arc<Operator>, mut stop: watc
         operator: operator.clone(),
         listeners: Arc::new(Semaphore::new(LISTENERS_MAX)),
         stop: stop.clone(),
+        gate: operator.opened().lease_gate(),
     };
     let mut stopped = std::pin::pin!(async move { drop(stop.wait_for(|stop| *stop).await) });
     loop {
@@ -125,6 +128,41 @@ struct CommandState {
     operator: Arc<Operator>,
     listeners: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
+    gate: Option<Arc<LeaseGate>>,
+}
+
+impl CommandState {
+    /// Waits until what was read may be shown, if the server takes turns with others.
+    async fn pass(&self) -> Result<()> {
+        match &self.gate {
+            Some(gate) if !gate.pass().await => Err(Error::unavailable(larder_http::lease_gate::NO_LEASE)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that such a server may carry out `request`.
+    async fn admit(&self, request: ControlRequest) -> Result<ControlRequest> {
+        match request {
+            _ if self.gate.is_none() || is_about_process(&request) => Ok(request),
+            ControlRequest::Mount { .. } => Err(seat::no_mounts()),
+            ControlRequest::Copy { request: CopyRequest::Stop } => {
+                Err(Error::invalid("a drive with several servers needs its copy"))
+            }
+            _ => self.pass().await.map(|()| request),
+        }
+    }
+}
+
+/// Returns true for the requests that an operator needs most when the database is away.
+fn is_about_process(request: &ControlRequest) -> bool {
+    use ControlRequest::{Copy, Metrics, Settings, Status};
+    matches!(
+        request,
+        Status { path: None }
+            | Metrics
+            | Settings
+            | Copy { request: CopyRequest::Status | CopyRequest::Send }
+    )
 }
 
 /// Answers one command.
@@ -145,7 +183,7 @@ async fn answer(stream: UnixStream, state: CommandState) -> std::io::Result<()> 
         let error = Error::denied(format!("user {user} may not run this command"));
         return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await;
     }
-    let request = match protocol::request_in(&line) {
+    let request = match async { state.admit(protocol::request_in(&line)?).await }.await {
         Ok(request) => request,
         Err(error) => return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await,
     };
@@ -155,7 +193,8 @@ async fn answer(stream: UnixStream, state: CommandState) -> std::io::Result<()> 
         let last = encoded(&ControlReply::from_outcome(outcome.map(|()| Value::Null)));
         return tokio::time::timeout(LAST_WAIT, write.write_all(&last)).await?;
     }
-    let operator = state.operator;
+    let operator = state.operator.clone();
+    let shows_drive = !is_about_process(&request);
     let (sender, mut progress) = mpsc::channel(PROGRESS_QUEUE);
     let of_job = span.clone();
     let job = tokio::task::spawn_blocking(move || {
@@ -171,6 +210,7 @@ async fn answer(stream: UnixStream, state: CommandState) -> std::io::Result<()> 
         }
     }
     let outcome = job.await.unwrap_or_else(|_| Err(Error::internal("the command crashed in the server")));
+    let outcome = if shows_drive { state.pass().await.and(outcome) } else { outcome };
     if let Err(error) = &outcome {
         span.in_scope(|| tracing::debug!(%error, "command failed"));
     }
@@ -231,8 +271,11 @@ async fn send_events(
         let mut send = |event: DriveEvent| sender.blocking_send(event).is_ok();
         events::send_events(operator.opened(), &top, &listening, &mut send)
     });
+    let gated = state.clone();
     let sending = async {
-        while let Some(event) = events.recv().await {
+        while let Some(event) = events.recv().await
+            && gated.pass().await.is_ok()
+        {
             if write.write_all(&encoded(&ControlReply::Event(json!(event)))).await.is_err() {
                 break;
             }

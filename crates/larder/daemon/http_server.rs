@@ -151,6 +151,7 @@ impl HttpServer {
             pages: pages.merge(nextcloud::pages::router(clients)),
             guard,
             counts: counts.clone(),
+            gate: metrics.opened.lease_gate(),
         };
         let renewal = renewal(http, tls.as_ref(), metrics.opened.data());
         Ok(Self { url, listener, tls, renewal, web, limiter, counts, metrics, health, password })

@@ -1,6 +1,7 @@
 //! A process that keeps running: it serves a drive, mounts it, or does both.
 //!
 //! - `run` starts the parts and ends them in the right order.
+//! - `turns` runs a server that takes turns with others, and `standby` waits for its turn.
 //! - `http_server` opens the HTTP server.
 //! - `upkeep` runs periodic maintenance, and `scheduled` the tasks that admins have scheduled.
 //! - `reports` answers the server of a device, which asks for its state and has orders of its user.
@@ -17,6 +18,8 @@ pub mod run;
 mod scheduled;
 pub mod sd_notify;
 pub mod signals;
+mod standby;
+pub mod turns;
 mod upkeep;
 
 use larder_core::Result;

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::net::UnixListener;
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -61,6 +62,16 @@ pub struct DaemonPlan {
     pub json: bool,
 }
 
+impl DaemonPlan {
+    /// Checks the files of a certificate that the operator has named.
+    pub(super) fn check_certificate(&self) -> Result<()> {
+        match self.http.as_ref().and_then(|http| http.certificate.as_ref()) {
+            Some(CertificateSource::Files(files)) => Tls::load(files.clone()).map(drop),
+            _ => Ok(()),
+        }
+    }
+}
+
 /// A mount to make.
 #[derive(Clone)]
 pub struct MountPlan {
@@ -74,25 +85,34 @@ pub struct MountPlan {
 
 /// Runs `plan` until a signal arrives, or until its mount is gone.
 pub fn run(plan: DaemonPlan) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .max_blocking_threads(BLOCKING_THREADS)
-        .build()
-        .map_err(|e| Error::io("starting threads", e))?;
+    let runtime = runtime()?;
     let outcome = runtime.block_on(serve(plan));
     runtime.shutdown_timeout(LAST_WAIT);
     outcome
 }
 
+pub(super) fn runtime() -> Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .max_blocking_threads(BLOCKING_THREADS)
+        .build()
+        .map_err(|e| Error::io("starting threads", e))
+}
+
 async fn serve(plan: DaemonPlan) -> Result<()> {
-    let data = plan.store.data.clone();
     // From here on, a signal ends the process cleanly, even during the start.
-    let signals = Signals::listen()?;
+    let mut signals = Signals::listen()?;
+    let daemon = start(plan).await?;
+    daemon.wait_for_stop(&mut signals).await;
+    daemon.end().await
+}
+
+/// Opens the drive, starts all tasks, and reports that.
+pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
+    let data = plan.store.data.clone();
+    // A wrong setting, and an address in use, are reported before any file is created.
+    plan.check_certificate()?;
     let source = plan.http.as_ref().and_then(|http| http.certificate.as_ref());
-    if let Some(CertificateSource::Files(files)) = source {
-        // A wrong setting, and an address in use, are reported before any file is created.
-        Tls::load(files.clone())?;
-    }
     let socket = plan.http.as_ref().map(|http| http_server::reserve(http.listen)).transpose()?;
     let opened = Arc::new(open(plan.store.clone()).await?);
     let mut ready = Ready { data: data.clone(), command: plan.command, ..Ready::default() };
@@ -100,6 +120,7 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
     if matches!(source, Some(CertificateSource::SelfSigned)) {
         ready.fingerprint = tls.as_ref().map(Tls::fingerprint);
     }
+    share_certificate(&opened).await?;
     let tls = tls.map(Arc::new);
     let mounts = Mounts::new(rest::answer_in);
     let requests = mounts.requests().clone();
@@ -144,15 +165,21 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
     };
     let operator = Arc::new(Operator::of_daemon(opened, parts));
     let earlier = operator.clone();
-    let again = move || match earlier.mounts() {
+    let again = move || match earlier.mounts().filter(|_| earlier.opened().ownership().is_none()) {
         Some(mounts) if serves => mount_again(mounts, &earlier.opened().drive, &data),
         _ => warn_of_abandoned(&data),
     };
     let _ = tokio::task::spawn_blocking(again).await;
     let tasks = Tasks::start(http_server, socket, operator.clone());
     ready.announce(plan.json)?;
-    let until = signals.wait_for_stop(tls, operator.clone()).await;
-    end(tasks, operator).await.and(until)
+    Ok(Daemon { operator, tasks, tls })
+}
+
+/// Sends the certificate to the copy before a client sees it, if another server may have to show it next.
+async fn share_certificate(opened: &OpenDrive) -> Result<()> {
+    let Some(store) = opened.ownership().map(|_| opened.store.clone()) else { return Ok(()) };
+    let sent = tokio::task::spawn_blocking(move || store.copy().map_or(Ok(()), |copy| copy.flush())).await;
+    sent.unwrap_or_else(|_| Err(Error::internal("sending the certificate failed")))
 }
 
 /// Opens the drive on another thread. A mirror may have to ask its server, which blocks.
@@ -271,35 +298,31 @@ async fn watchdog(period: Duration, operator: Arc<Operator>) {
 }
 
 /// The signals that the process handles.
-struct Signals {
+pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
 }
 
 impl Signals {
-    fn listen() -> Result<Self> {
+    pub(super) fn listen() -> Result<Self> {
         let listen = |kind| signal(kind).map_err(|e| Error::io("signal handler", e));
         let terminate = listen(SignalKind::terminate())?;
         let interrupt = listen(SignalKind::interrupt())?;
         Ok(Self { terminate, interrupt, hangup: listen(SignalKind::hangup())? })
     }
 
-    /// Returns when the process should exit. SIGHUP reloads the certificate.
-    async fn wait_for_stop(mut self, tls: Option<Arc<Tls>>, operator: Arc<Operator>) -> Result<()> {
-        let only_mounts = operator.daemon().is_some_and(|daemon| daemon.only_mounts);
-        let mut checks = tokio::time::interval(MOUNT_CHECK);
-        loop {
-            tokio::select! {
-                _ = self.terminate.recv() => return Ok(()),
-                _ = self.interrupt.recv() => return Ok(()),
-                _ = self.hangup.recv() => reload(tls.as_deref()),
-                _ = checks.tick(), if only_mounts => {
-                    if operator.is_over() {
-                        return Ok(());
-                    }
-                }
-            }
+    /// Returns at a signal that ends the process.
+    pub(super) async fn stop(&mut self) {
+        while !self.is_stop().await {}
+    }
+
+    /// Waits for a signal, and returns false for SIGHUP.
+    async fn is_stop(&mut self) -> bool {
+        tokio::select! {
+            _ = self.terminate.recv() => true,
+            _ = self.interrupt.recv() => true,
+            _ = self.hangup.recv() => false,
         }
     }
 }
@@ -312,14 +335,46 @@ fn reload(tls: Option<&Tls>) {
     }
 }
 
-async fn end(tasks: Tasks, operator: Arc<Operator>) -> Result<()> {
-    sd_notify::notify("STOPPING=1");
-    operator.opened().maintenance.lock.hurry();
-    let unmounted = tasks.end(operator.clone()).await;
-    if let Err(error) = &unmounted {
-        tracing::error!(%error, "unmount failed");
+/// A process that has started.
+pub(super) struct Daemon {
+    pub operator: Arc<Operator>,
+    tasks: Tasks,
+    tls: Option<Arc<Tls>>,
+}
+
+impl Daemon {
+    /// Returns when the process should exit. SIGHUP reloads the certificate.
+    pub(super) async fn wait_for_stop(&self, signals: &mut Signals) {
+        let only_mounts = self.operator.daemon().is_some_and(|daemon| daemon.only_mounts);
+        let mut checks = tokio::time::interval(MOUNT_CHECK);
+        loop {
+            tokio::select! {
+                is_stop = signals.is_stop() => {
+                    if is_stop {
+                        return;
+                    }
+                    reload(self.tls.as_deref());
+                }
+                _ = checks.tick(), if only_mounts => {
+                    if self.operator.is_over() {
+                        return;
+                    }
+                }
+            }
+        }
     }
-    let closing = tokio::task::spawn_blocking(move || operator.opened().close());
-    let closed = closing.await.unwrap_or_else(|_| Err(Error::internal("closing the store failed")));
-    unmounted.and(closed)
+
+    /// Ends all tasks, and closes the store.
+    pub(super) async fn end(self) -> Result<()> {
+        let Self { operator, tasks, .. } = self;
+        sd_notify::notify("STOPPING=1");
+        operator.opened().maintenance.lock.hurry();
+        let unmounted = tasks.end(operator.clone()).await;
+        if let Err(error) = &unmounted {
+            tracing::error!(%error, "unmount failed");
+        }
+        let closing = tokio::task::spawn_blocking(move || operator.opened().close());
+        let closed = closing.await.unwrap_or_else(|_| Err(Error::internal("closing the store failed")));
+        unmounted.and(closed)
+    }
 }

@@ -6,7 +6,9 @@
 //! - `copy_sender` gives the store a thread that keeps its copy up to date.
 
 pub mod copy_sender;
+mod lease;
 pub mod mount_table;
 pub mod mounts;
 pub mod open_drive;
 pub mod projects_folder;
+pub mod seat;

@@ -9,12 +9,16 @@ use crate::config::key_file::read_key;
 use crate::config::options::{MountPolicy, PausedReads};
 use crate::config::paths::SERVICE_DATA;
 use crate::drive::copy_sender::CopySender;
+use crate::drive::lease::OwnedStore;
 use crate::drive::mounts::parse_options;
+use crate::drive::seat;
 use crate::remote::address::RemoteAddress;
 use crate::remote::session::{MirrorParts, MirrorSettings, RemoteSession};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, TaskProgress};
 use larder_drive::{Clock, Drive, DriveParts, DriveSettings};
+use larder_engines::postgres::Ownership;
+use larder_http::lease_gate::LeaseGate;
 use larder_policy::Rate;
 use larder_store::catalog::HeldContent;
 use larder_store::log::copy::LogCopy;
@@ -60,6 +64,9 @@ impl OpenDrive {
     pub fn open(settings: &StoreSettings) -> Result<Self> {
         let data = &settings.data;
         prepare_directory(data)?;
+        if ownership(settings).is_none() {
+            seat::check_alone(data)?;
+        }
         let copy =
             settings.copy.clone().map_or_else(|| DriveCopy::remembered(data), |copy| Ok(Some(copy)))?;
         let settings = StoreSettings { copy, ..settings.clone() };
@@ -124,6 +131,7 @@ impl OpenDrive {
     /// # Errors
     /// `NotFound` if there is none; errors from [`OpenDrive::open`].
     pub fn existing(settings: &StoreSettings) -> Result<Self> {
+        seat::check_alone(&settings.data)?;
         if !holds_drive(&settings.data) {
             let what = format!("{} holds no drive: `larder up` makes one", settings.data.display());
             let error = Error::not_found(what);
@@ -140,7 +148,11 @@ impl OpenDrive {
 
     /// Returns a text that changes when the data directory is restored from a copy: the time at which its
     /// lock file was made. It is empty if the file system does not record that time.
+    /// Servers that take turns share one text.
     pub fn copy_mark(&self) -> String {
+        if let Some(ownership) = self.ownership() {
+            return ownership.drive_id().to_owned();
+        }
         let lock = std::fs::metadata(self.settings.data.join("lock"));
         let made = lock.and_then(|lock| lock.created()).ok();
         let made = made.and_then(|made| made.duration_since(UNIX_EPOCH).ok());
@@ -221,6 +233,17 @@ impl OpenDrive {
     pub fn copy(&self) -> Option<(&LogCopy, &DriveCopy)> {
         let copy = self.store.copy().zip(self.settings.copy.as_ref());
         copy.filter(|_| !self.has_left_copy.load(Ordering::Relaxed))
+    }
+
+    /// Returns the take-over by which this server owns the drive, if it takes turns with others.
+    pub fn ownership(&self) -> Option<&Arc<Ownership>> {
+        ownership(&self.settings)
+    }
+
+    /// Returns a gate for the answers of such a server.
+    pub fn lease_gate(&self) -> Option<Arc<LeaseGate>> {
+        let owned = OwnedStore { store: self.store.clone(), ownership: self.ownership()?.clone() };
+        Some(Arc::new(LeaseGate::new(Arc::new(owned))))
     }
 
     /// Returns true if the drive only shows the past of its copy.
@@ -334,6 +357,10 @@ impl OpenDrive {
     }
 }
 
+fn ownership(settings: &StoreSettings) -> Option<&Arc<Ownership>> {
+    settings.copy.as_ref()?.tail.as_ref()
+}
+
 /// Returns the size limit of a mirror's log.
 fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
     settings.cache_size_bytes.map_or_else(|| evictor::default_limit_bytes(&settings.data), Ok)
@@ -364,7 +391,9 @@ fn open_store(settings: &StoreSettings, tuned: log::LogSettings) -> Result<Arc<L
     let data = &settings.data;
     let parts = log_parts(settings)?;
     let store = match settings.copy.clone() {
-        Some(copy) => LogStore::open_with_copy(data, tuned, &parts, copy.parts, copy.tail),
+        Some(copy) => {
+            LogStore::open_with_copy(data, tuned, &parts, copy.parts, copy.tail.map(|tail| tail as _))
+        }
         None => LogStore::open(data, tuned, &parts),
     };
     store.map_err(|error| match error.kind() {

@@ -12,12 +12,13 @@ use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
 use labelled::{Durations, Labelled};
 use larder_drive::Usage;
+use larder_engines::postgres::Ownership;
 use larder_fuse::Requests;
 use larder_http::bandwidth::accounts::LimitPair;
 use larder_http::counts::HttpCounts;
 use larder_http::tls::Tls;
 use larder_policy::Rate;
-use larder_store::log::copy::{CopyRole, CopyStatus};
+use larder_store::log::copy::{CopyRole, CopyStatus, TailStore};
 use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -58,6 +59,9 @@ impl Metrics {
         self.register_store(&mut registry, usage);
         if let Some((copy, _)) = self.opened.copy() {
             register_copy(&mut registry, &copy.status());
+        }
+        if let Some(ownership) = self.opened.ownership() {
+            register_owner(&mut registry, ownership);
         }
         if let Some(sync) = self.opened.sync() {
             self.register_sync(&mut registry, sync);
@@ -130,6 +134,27 @@ fn register_copy(registry: &mut Registry, status: &CopyStatus) {
     let requests = [("PUT", traffic.puts), ("GET", traffic.gets), ("DELETE", traffic.deletes)];
     let requests = requests.map(|(method, count)| ([("method", method)], ConstCounter::new(count)));
     registry.register("copy_requests", "Requests to the bucket", Labelled(requests.into()));
+}
+
+fn register_owner(registry: &mut Registry, ownership: &Ownership) {
+    gauge(
+        registry,
+        "owner_generation",
+        "Grows with each take-over of the drive",
+        ownership.generation().into(),
+    );
+    let help = "Time for which this server may still answer";
+    gauge(registry, "owner_lease_seconds", help, ownership.lease_left().as_secs());
+    let status = ownership.status();
+    counter(registry, "tail_rows", "Parts of the log that were stored in the database", status.rows);
+    counter(registry, "tail_bytes", "Bytes of these parts", status.bytes);
+    counter(
+        registry,
+        "tail_wait_milliseconds",
+        "Time that storing them took",
+        status.waited.as_millis() as u64,
+    );
+    counter(registry, "database_failures", "Statements of the database that failed", status.failures);
 }
 
 fn register_calls(registry: &mut Registry, sync: &RemoteSession) {

@@ -4,7 +4,7 @@
 use crate::cli::context::CliContext;
 use crate::cli::prompt;
 use crate::config::options::{Common, ServerOptions};
-use crate::config::paths::SERVICE_DATA;
+use crate::config::paths::{self, SERVICE_DATA};
 use crate::config::server::ServerSettings;
 use crate::config::{Config, StoreSettings};
 use crate::control::client;
@@ -12,6 +12,7 @@ use crate::control::status::StatusAnswer;
 use crate::copy::start;
 use crate::daemon::run::{DaemonPlan, MountPlan, run};
 use crate::daemon::{self, http_server};
+use crate::drive::seat;
 use crate::remote::address::RemoteAddress;
 use clap::Args;
 use larder_core::{Error, Result};
@@ -54,6 +55,14 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
     if let Ok(Some(running)) = client::status(&store) {
         return Err(runs_already(&running));
     }
+    if let Some(database) = context.config.database(options, &copy)? {
+        if mount.is_some_and(|mount| Some(mount.dir) != paths::home().map(|home| home.join("Larder"))) {
+            return Err(seat::no_mounts());
+        }
+        let plan = DaemonPlan { admin_password: admin_password(), ..plan(context, store, Some(http), None) };
+        return daemon::turns::run(plan, copy, database).map(|()| ExitCode::SUCCESS);
+    }
+    seat::check_alone(&store.data)?;
     if copy.url.is_some() {
         // A server that cannot listen must not take a copy from another one.
         drop(http_server::reserve(http.listen)?);

@@ -20,6 +20,7 @@ use crate::control::status::StatusAnswer;
 use crate::copy::status::CopyAnswer;
 use crate::drive::mount_table;
 use crate::drive::open_drive::OpenDrive;
+use crate::drive::seat;
 use crate::health::{FREE_MIN_BYTES, OPEN_FILES_MIN, open_files_max};
 use clap::Args;
 use larder_core::{ErrorKind, Result};
@@ -75,6 +76,8 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     findings.extend(servers.iter().flat_map(check_server));
     findings.extend(unusable(settings));
     // A process that does not answer has its own finding above.
+    let role = seat::state(data);
+    findings.extend(role.map(|what| Finding { about: "turn", well: !what.contains(seat::BLOCKED), what }));
     if let Ok(Some(status)) = client::status(settings) {
         findings.extend(not_stored(status.not_stored));
         findings.extend(incomplete_log(status.missing_segments));

@@ -1,0 +1,190 @@
+//! A server that waits for its turn: it watches the owner of the drive in the database, keeps its data
+//! directory close to the copy, and takes over. It opens no port, and takes nothing over that it cannot serve
+//! because the bucket is away or the keys are others.
+
+use super::{process, sd_notify};
+use crate::config::StoreSettings;
+use crate::config::copy::CopyConfig;
+use crate::config::copy_record::DriveCopy;
+use crate::copy::start;
+use crate::drive::open_drive::log_parts;
+use crate::drive::seat::{BLOCKED, Seat};
+use larder_core::{Error, ErrorKind, Result, Stop};
+use larder_drive::{Stoppable, Worker};
+use larder_engines::postgres::{Applicant, Candidate, LeaseTimes, PostgresUrl};
+use larder_store::log::LogParts;
+use larder_store::log::copy::Standby;
+use parking_lot::{Condvar, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// Interval at which the owner is looked at. A hand-over takes this much longer.
+const WATCH_PERIOD: Duration = Duration::from_millis(200);
+/// The pause after the database or the bucket has failed.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// Interval at which the data directory follows the copy.
+const FOLLOW_PERIOD: Duration = Duration::from_secs(5);
+
+/// What a server needs to wait for its turn.
+pub struct StandbyPlan {
+    pub store: StoreSettings,
+    pub copy: CopyConfig,
+    pub database: PostgresUrl,
+    pub seat: Arc<Seat>,
+    /// It takes nothing over before this time.
+    pub earliest: Instant,
+}
+
+/// Ends a thread that pauses between its steps.
+#[derive(Default)]
+pub struct Pauses {
+    stop: Stop,
+    lock: Mutex<()>,
+    stopped: Condvar,
+}
+
+impl Pauses {
+    /// Waits for `time`. Returns false if the thread is to end.
+    fn pause(&self, time: Duration) -> bool {
+        self.stopped.wait_while_for(&mut self.lock.lock(), |()| !self.stop.is_set(), time);
+        !self.stop.is_set()
+    }
+}
+
+impl Stoppable for Pauses {
+    fn stop(&self) {
+        self.stop.set();
+        drop(self.lock.lock());
+        self.stopped.notify_all();
+    }
+}
+
+/// Says what the server is doing: in its seat, to systemd, and in the log.
+pub fn report(seat: &Seat, state: &str) {
+    let state = state.replace('\n', " ");
+    seat.show(&state);
+    sd_notify::notify(&format!("STATUS={state}"));
+    tracing::info!(state, "role changed");
+}
+
+/// Blocks until this server has taken over, and returns the copy with its tail; `None` if it was stopped.
+///
+/// # Errors
+/// `Invalid` if the copy or a key is not the drive's; `Denied` if the database or the bucket refuses this
+/// server; `Unsupported` if it needs an upgrade.
+pub fn await_turn(plan: &StandbyPlan, pauses: &Pauses) -> Result<Option<DriveCopy>> {
+    let mut watch = None;
+    let mut reported = String::new();
+    loop {
+        let step = pauses.stop.during(|| match &mut watch {
+            Some(watch) => OwnerWatch::step(watch),
+            None => watch.insert(OwnerWatch::begin(plan)?).step(),
+        });
+        let (state, pause) = match step {
+            Ok(Step::TakenOver(copy)) => return Ok(Some(*copy)),
+            Ok(Step::Owner(host)) => (format!("standby; the owner is {host}"), WATCH_PERIOD),
+            Ok(Step::Vacant) => ("standby; the drive has no owner".to_owned(), WATCH_PERIOD),
+            Err(error) if is_passing(&error) => (format!("{BLOCKED}: {error}"), FAILURE_PAUSE),
+            Err(error) => return Err(error),
+        };
+        if state != reported {
+            report(&plan.seat, &state);
+            reported = state;
+        }
+        if !pauses.pause(pause) {
+            return Ok(None);
+        }
+    }
+}
+
+/// Returns true for a failure that ends without an operator of this server.
+pub fn is_passing(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::RateLimited)
+}
+
+enum Step {
+    Owner(String),
+    Vacant,
+    TakenOver(Box<DriveCopy>),
+}
+
+struct OwnerWatch<'a> {
+    plan: &'a StandbyPlan,
+    copy: DriveCopy,
+    parts: LogParts,
+    candidate: Candidate,
+    /// True while another server owns the drive, and the database has confirmed its copy.
+    follows: Arc<AtomicBool>,
+    follower: Worker<Pauses>,
+}
+
+impl<'a> OwnerWatch<'a> {
+    fn begin(plan: &'a StandbyPlan) -> Result<Self> {
+        let copy = start::prepare(&plan.store, &plan.copy)?;
+        let copy = copy.ok_or_else(|| Error::invalid("--drive needs --copy"))?;
+        let parts = log_parts(&plan.store)?;
+        let applicant = Applicant {
+            host: process::host_name(),
+            mark: mark(&copy, &parts),
+            seat: plan.seat.name().to_owned(),
+            times: LeaseTimes::default(),
+        };
+        let candidate = Candidate::new(&plan.database, applicant)?;
+        let follows = Arc::<AtomicBool>::default();
+        let standby = Standby::new(&plan.store.data, &parts, &copy.parts);
+        let is_wanted = follows.clone();
+        let run = move |pauses: &Pauses| follow(standby, &is_wanted, pauses);
+        let follower = Worker::spawn("larder-follow", &Arc::default(), run)?;
+        Ok(Self { plan, copy, parts, candidate, follows, follower })
+    }
+
+    fn step(&mut self) -> Result<Step> {
+        let owner = self.candidate.watch()?;
+        self.follows.store(owner.has_copy && !owner.is_vacant, Ordering::Relaxed);
+        if !owner.is_vacant {
+            return Ok(Step::Owner(owner.host));
+        }
+        if Instant::now() < self.plan.earliest {
+            return Ok(Step::Vacant);
+        }
+        let url = &self.copy.record.url;
+        let standby = Standby::new(&self.plan.store.data, &self.parts, &self.copy.parts);
+        let generation = standby.last_generation().map_err(|error| error.about(url))?;
+        if owner.has_copy && generation == 0 {
+            return Err(Error::invalid(format!("the copy of this drive is not at {url}")));
+        }
+        let Some(ownership) = self.candidate.take_over(generation, crate::random::array())? else {
+            return Ok(Step::Vacant);
+        };
+        self.follower.end();
+        Ok(Step::TakenOver(Box::new(DriveCopy { tail: Some(Arc::new(ownership)), ..self.copy.clone() })))
+    }
+}
+
+/// Returns what all servers of a drive have in common. Each may reach the bucket at another endpoint.
+fn mark(copy: &DriveCopy, parts: &LogParts) -> String {
+    let mut mark = blake3::Hasher::new_derive_key("larder: mark of a drive in its database");
+    mark.update(&copy.record.key).update(&parts.key.unwrap_or_default());
+    let place = copy.record.url.split('?').next().unwrap_or_default();
+    mark.update(place.as_bytes()).finalize().to_string()
+}
+
+fn follow(mut standby: Standby, is_wanted: &AtomicBool, pauses: &Pauses) {
+    let mut is_failing = false;
+    let mut pause = WATCH_PERIOD;
+    while pauses.pause(pause) {
+        if !is_wanted.load(Ordering::Relaxed) {
+            continue;
+        }
+        let followed = pauses.stop.during(|| standby.follow());
+        if let Err(error) = &followed
+            && !is_failing
+            && !pauses.stop.is_set()
+        {
+            tracing::warn!(%error, "cannot follow the copy");
+        }
+        is_failing = followed.is_err();
+        pause = FOLLOW_PERIOD;
+    }
+}
