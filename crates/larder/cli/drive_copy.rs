@@ -93,7 +93,9 @@ pub fn summary(copy: &CopyAnswer) -> String {
         }
         _ if !copy.is_complete => format!("cannot be restored yet: {unsent} not sent"),
         _ if copy.unsent_bytes == 0 => "up to date".to_owned(),
-        _ => format!("{} late: {unsent} not sent", duration(copy.late_s)),
+        // The data directory does not record each small object that was sent.
+        Role::Unknown => format!("the bucket was not reached yet: up to {unsent} not sent"),
+        Role::Owner => format!("{} late: {unsent} not sent", duration(copy.late_s)),
     };
     copy.error.iter().fold(state, |state, error| format!("{state}: {error}"))
 }

@@ -20,7 +20,7 @@ pub const KEY_FILE: &str = "copy-key";
 /// The file with the [`CopyRecord`].
 const RECORD_FILE: &str = "copy.json";
 /// The files besides the log without which a restored server would be another one for its clients.
-pub const FILES: [&str; 4] = [self_signed::CERT, self_signed::KEY, acme::CERTIFICATE, acme::RECORD];
+const FILES: [&str; 4] = [self_signed::CERT, self_signed::KEY, acme::CERTIFICATE, acme::RECORD];
 
 /// Where a copy is, and how it is kept.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,8 +15,8 @@ const LATE_S: u64 = 300;
 pub const GIB_USD: f64 = 0.023;
 /// The same for a thousand objects that are stored.
 pub const THOUSAND_PUTS_USD: f64 = 0.005;
-/// The objects that are stored each time when a small change is sent: a state, and the hint to it.
-const PUTS_PER_LAG: f64 = 2.0;
+/// A small change takes one object, and two reads that cost a twelfth each. Some take a whole state.
+const PUTS_PER_LAG: f64 = 1.2;
 /// Seconds of a month.
 const MONTH_S: f64 = 30.0 * 86_400.0;
 

@@ -1,24 +1,19 @@
 //! The thread that lets the store send, evict and delete. It logs when the copy begins to fail and when it
 //! works again, not each attempt. A bucket that is away must not keep the process from ending.
 
-use crate::config::copy_record::FILES;
 use larder_core::{Result, Stop};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::retry;
 use larder_store::log::LogStore;
 use larder_store::log::copy::{CopyRole, LogCopy};
 use parking_lot::{Condvar, Mutex};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 /// Interval at which the store does what is due.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Maximum time at the end of the process for sending the rest.
 const LAST_WAIT: Duration = Duration::from_secs(10);
-/// A changed certificate is sent at once, but not before the rest of the log is this short. Nothing is
-/// evicted meanwhile.
-const FLUSH_MAX_BYTES: u64 = 16 << 20;
 
 /// Keeps the copy of a store up to date, until it is dropped.
 pub struct CopySender {
@@ -28,7 +23,6 @@ pub struct CopySender {
 
 struct SenderState {
     store: Arc<LogStore>,
-    data: PathBuf,
     stop: Stop,
     phase: Mutex<Phase>,
     changed: Condvar,
@@ -42,10 +36,10 @@ enum Phase {
 }
 
 impl CopySender {
-    /// Starts the thread for the store in `data`.
-    pub fn start(store: Arc<LogStore>, data: PathBuf) -> Result<Self> {
+    /// Starts the thread.
+    pub fn start(store: Arc<LogStore>) -> Result<Self> {
         let phase = Mutex::new(Phase::Running);
-        let state = Arc::new(SenderState { store, data, stop: Stop::new(), phase, changed: Condvar::new() });
+        let state = Arc::new(SenderState { store, stop: Stop::new(), phase, changed: Condvar::new() });
         Ok(Self { worker: Worker::spawn("larder-copy", &state, SenderState::run)?, state })
     }
 
@@ -94,20 +88,13 @@ impl SenderState {
 
     fn tend(&self, copy: &LogCopy) {
         let mut failures = 0;
-        let mut sent_files = None;
         loop {
-            let files = Some(self.file_times());
-            let status = copy.status();
-            let may_send = matches!(status.role, CopyRole::Unknown | CopyRole::Owner);
-            let mut outcome = copy.tend();
-            if outcome.is_ok() && may_send && files != sent_files && status.unsent_bytes <= FLUSH_MAX_BYTES {
-                outcome = copy.flush().map(|()| sent_files = files);
-            }
+            let outcome = copy.tend();
             match &outcome {
                 Err(error) if failures == 0 && !self.stop.is_set() => {
-                    tracing::warn!(%error, "copy not sent; see `larder copy status`");
+                    tracing::warn!(%error, hint = error.hint(), "copy not updated");
                 }
-                Ok(()) if failures > 0 => tracing::info!(failures, "copy is sent again"),
+                Ok(()) if failures > 0 => tracing::info!(failures, "copy updated again"),
                 _ => {}
             }
             failures = if outcome.is_ok() { 0 } else { failures + 1 };
@@ -118,10 +105,5 @@ impl SenderState {
                 return;
             }
         }
-    }
-
-    /// Returns when each of the files besides the log was changed.
-    fn file_times(&self) -> [Option<SystemTime>; FILES.len()] {
-        FILES.map(|name| std::fs::metadata(self.data.join(name)).and_then(|file| file.modified()).ok())
     }
 }

@@ -254,7 +254,7 @@ impl OpenDrive {
     /// Keeps the copy up to date from now on, if there is one.
     pub fn start_sending(&self) -> Result<()> {
         if self.copy().is_some() {
-            *self.sender.lock() = Some(CopySender::start(self.store.clone(), self.data().to_owned())?);
+            *self.sender.lock() = Some(CopySender::start(self.store.clone())?);
         }
         Ok(())
     }

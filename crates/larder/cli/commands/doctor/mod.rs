@@ -30,8 +30,8 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Free space below which eviction does not keep up, or finds nothing more to evict.
-const FREE_WITH_COPY_MIN_BYTES: u64 = 16 << 20;
+/// Eviction keeps more than this free, or more than a sixteenth of a small disk.
+const FREE_WITH_COPY_MIN_BYTES: u64 = 512 << 20;
 
 /// Find problems that keep Larder from working on this machine
 #[derive(Args, Debug)]
@@ -143,7 +143,8 @@ fn space(data: &Path) -> Finding {
     match rustix::fs::statvfs(nearest) {
         Ok(disk) => {
             let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-            if has_copy(data) && free_bytes >= FREE_WITH_COPY_MIN_BYTES {
+            let disk_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
+            if has_copy(data) && free_bytes >= FREE_WITH_COPY_MIN_BYTES.min(disk_bytes / 16) {
                 let what = format!("{} free; files move to the copy when room is needed", size(free_bytes));
                 return Finding { about, well: true, what };
             }
