@@ -2,6 +2,7 @@
 
 mod cli;
 mod config;
+mod copy;
 mod support;
 mod sync;
 mod two_servers;

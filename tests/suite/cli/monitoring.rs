@@ -121,8 +121,9 @@ fn metrics_count_what_happens_and_are_all_in_the_guide() {
         grown("larder_store_syncs_total") >= 1.0 && grown("larder_received_bytes_total") > (3 * MIB) as f64
     );
 
-    // A server with TLS has one more.
-    let place = Place::new().with(&["--tls-self-signed"]);
+    // A server with TLS and a copy has more.
+    let (bucket, _) = crate::copy::bucket_in_memory();
+    let place = crate::copy::place(&["--tls-self-signed", "--copy", &bucket.url("home")]);
     let server = place.start();
     let encrypted = Exposition::parse(&place.run(&["stats", "--metrics"], 60).ok().stdout);
     assert!(encrypted.of("larder_certificate_end_timestamp_seconds") > 2e9);

@@ -19,8 +19,13 @@ pub struct SmallDisk(PathBuf);
 impl SmallDisk {
     /// Mounts a small disk at `path`. Only root can.
     pub fn mount(path: PathBuf) -> SmallDisk {
+        Self::of_size(path, DISK_MIB)
+    }
+
+    /// Does the same for a disk of another size.
+    pub fn of_size(path: PathBuf, size_mib: u64) -> SmallDisk {
         std::fs::create_dir_all(&path).expect("the mount point is created");
-        let options = format!("size={DISK_MIB}m,mode=0700");
+        let options = format!("size={size_mib}m,mode=0700");
         ok("mount", &["-t", "tmpfs", "-o", &options, "larder-small-disk", text(&path)], 20);
         SmallDisk(path)
     }
