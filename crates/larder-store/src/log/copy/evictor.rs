@@ -3,7 +3,6 @@
 //! First the long payloads go, and the records stay. If what stays takes more than half of the space, whole
 //! segments become holes. There is no list of what is evicted, so none can be wrong.
 
-use super::parts::CopyRole;
 use super::sender::SenderParts;
 use super::upload::long_payloads;
 use larder_core::{Error, ErrorKind, Result, existing};
@@ -105,7 +104,7 @@ impl Evictor {
         let SenderParts { engine, copied, progress, .. } = &*self.parts;
         // While the object store is away, evicted files could not be read.
         let is_there = progress.lock().status.error.is_none();
-        let is_left = self.parts.role() == CopyRole::Detached && !copied.local().is_detached;
+        let is_left = engine.segments.removable_before().is_none();
         if bytes == 0 || !is_there || is_left || !self.has_holes() {
             return Ok(0);
         }
