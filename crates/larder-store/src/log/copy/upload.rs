@@ -96,7 +96,7 @@ impl Draft {
             let generation = self.generation;
             let parts: Vec<_> = split(range, PIECE_BYTES).collect();
             let pieces = in_parallel(&parts, |part| {
-                let bytes = segments.exact(LogPosition::new(number, part.start), part.len())?;
+                let bytes = self.log_bytes(segments, number, part)?;
                 copied.objects.put(&state::piece_name(generation, number, part), &bytes)?;
                 Ok(Piece { generation, end: part.end })
             })?;
@@ -113,6 +113,18 @@ impl Draft {
         Ok(())
     }
 
+    /// Reads a range of segment `number`. What was sent as additions comes from them, because the disk may
+    /// have damaged it since.
+    fn log_bytes(&self, segments: &Segments, number: u32, range: &Range<u32>) -> Result<Vec<u8>> {
+        let start = LogPosition::new(number, range.start);
+        let mut bytes = segments.exact(start, range.len())?;
+        let added = &self.state.added;
+        if start.0 + added.len() as u64 == self.state.end.position.0 {
+            bytes.iter_mut().zip(added).for_each(|(byte, sent)| *byte = *sent);
+        }
+        Ok(bytes)
+    }
+
     /// Sends `range` as one piece, with the pieces before it that are not longer.
     fn send_short(
         &mut self,
@@ -121,7 +133,7 @@ impl Draft {
         number: u32,
         range: Range<u32>,
     ) -> Result<()> {
-        let mut bytes = log.exact(LogPosition::new(number, range.start), range.len())?;
+        let mut bytes = self.log_bytes(log, number, &range)?;
         let segment = self.state.segments.get(&number);
         let mut earlier: Vec<_> = segment.into_iter().flat_map(|found| found.named_pieces(number)).collect();
         let mut merged = Vec::new();
@@ -229,12 +241,14 @@ pub(super) fn long_payloads(segments: &Segments, number: u32) -> Result<Vec<Rang
     Ok(payloads)
 }
 
-/// Returns the head of segment `number`, or `None` if it would have more than half of the segment.
+/// Returns the head of segment `number`, or `None` if it is damaged or would have more than half of the
+/// segment. The pieces then serve as the head.
 pub(super) fn encoded_head(segments: &Segments, number: u32) -> Result<Option<Vec<u8>>> {
     let len = segments.file(number)?.len()?;
     let len = u32::try_from(len).map_err(|_| Error::corrupt(format!("segment {number} is too long")))?;
     let payloads = long_payloads(segments, number)?;
-    if payloads.iter().map(|payload| payload.end - payload.start).sum::<u32>() < len / 2 {
+    let long_bytes: u32 = payloads.iter().map(|payload| payload.end - payload.start).sum();
+    if long_bytes < len / 2 || !has_intact_head(segments, number)? {
         return Ok(None);
     }
     let mut head = Head::new();
@@ -247,4 +261,19 @@ pub(super) fn encoded_head(segments: &Segments, number: u32) -> Result<Option<Ve
         start = payload.end;
     }
     Ok(Some(state::encode(&head)))
+}
+
+/// Returns true if all of segment `number` but its long payloads is intact on the disk.
+fn has_intact_head(segments: &Segments, number: u32) -> Result<bool> {
+    let mut records = RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
+    while !records.at_end() {
+        let Ok(Some(header)) = records.header() else { return Ok(false) };
+        let is_long = header.kind == RecordKind::Chunk && header.stored_len >= LONG_BYTES;
+        let has_payload = !is_long && header.kind != RecordKind::Commit;
+        if has_payload && !records.payload(&header).is_ok_and(|found| found.is_some()) {
+            return Ok(false);
+        }
+        records.skip(&header);
+    }
+    Ok(true)
 }
