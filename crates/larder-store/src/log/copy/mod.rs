@@ -7,6 +7,7 @@
 //!
 //! See `docs/design/growth.md` and `docs/decisions/0600-the-copy-is-a-row-of-states.md`.
 
+mod ends;
 mod evictor;
 mod fetcher;
 mod parts;

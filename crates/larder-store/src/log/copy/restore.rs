@@ -3,6 +3,7 @@
 //! What the directory has of that state already stays, so the same work continues an interrupted restore and
 //! keeps a standby up to date. Until it is finished, the directory cannot be opened.
 
+use super::ends;
 use super::parts::CopyParts;
 use crate::log::codec::Codec;
 use crate::log::copied::owners::{self, Owner};
@@ -81,7 +82,8 @@ pub fn restore(folder: &Path, parts: &LogParts, copy: &CopyParts, how: Restore) 
     } else {
         fill(&copied, &state).map(|()| state.time)?
     };
-    finish(&copied, parts, &state, None)?;
+    append_rest(&copied, &state, None)?;
+    finish(&copied, parts, &state)?;
     Ok(Restored { as_of, received_bytes: objects.traffic().received_bytes })
 }
 
@@ -217,16 +219,12 @@ fn has_file(disk: &Disk, name: &str, file: &CopiedFile) -> bool {
     disk.read(name).ok().flatten().is_some_and(|content| checksum_of(&content) == file.checksum)
 }
 
-/// Appends what follows the pieces of `state` to a directory that was filled with it, and lets it be opened.
+/// Appends what follows the pieces of `state` to a directory that was filled with it.
 ///
 /// # Errors
-/// `Corrupt` if the rows of the tail begin after the end of the state.
-pub(super) fn finish(
-    copied: &CopiedLog,
-    parts: &LogParts,
-    state: &CopyState,
-    tail: Option<&dyn TailStore>,
-) -> Result<()> {
+/// `Corrupt` if the rows of the tail begin after the end of the state, and `Conflict` if they have other
+/// bytes before it.
+pub(super) fn append_rest(copied: &CopiedLog, state: &CopyState, tail: Option<&dyn TailStore>) -> Result<()> {
     let disk = &copied.disk;
     let mut files = BTreeMap::new();
     // Writes `bytes`, which end at `stop`.
@@ -240,21 +238,32 @@ pub(super) fn finish(
     let mut end = state.end.position;
     write(end, &state.added)?;
     if let Some(tail) = tail {
-        tail.each_row(end.0, &mut |row| {
+        // With the row that stops at the end of the state, to compare it.
+        tail.each_row(end.0 - 1, &mut |row| {
             if row.start > end.0 {
                 return Err(gap());
             }
             let bytes = copied.objects.open(&row_name(row.stop), row.body)?;
             let new = bytes.len().min(row.stop.saturating_sub(end.0) as usize);
+            let (known, new) = bytes.split_at(bytes.len() - new);
+            if row.start < end.0 && !ends::has_before(disk, end, known)? {
+                return Err(Error::conflict("the copy was continued without the database")
+                    .advise("start the server that has continued it first, with --drive"));
+            }
             end = LogPosition(row.stop);
-            write(end, &bytes[bytes.len() - new..])
+            write(end, new)
         })?;
         if end.0 < tail.stop() {
             return Err(gap());
         }
     }
     files.values().try_for_each(|file| file.sync())?;
-    disk.sync_folder(segments::FOLDER)?;
+    disk.sync_folder(segments::FOLDER)
+}
+
+/// Lets a directory be opened that has all of `state`.
+pub(super) fn finish(copied: &CopiedLog, parts: &LogParts, state: &CopyState) -> Result<()> {
+    let disk = &copied.disk;
     disk.remove(segments::SYNC_FAILED)?;
     disk.replace(superblock::NAME, &superblock_of(state, parts)?.encode())?;
     copied.update(|local| {

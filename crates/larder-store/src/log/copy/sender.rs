@@ -4,6 +4,7 @@
 //! Each start that sends takes a generation of its own, and an entry whose outcome is unknown is sent again
 //! as it was. So a name never stands for two contents.
 
+use super::ends;
 use super::parts::{CopyParts, CopyRole, CopyStatus, DAY_NS, HOUR_NS, SECOND_NS};
 use super::upload::{Draft, Snapshot};
 use crate::log::appender::Replica;
@@ -12,7 +13,7 @@ use crate::log::copied::state::{self, CopyState, EndMark, Entry};
 use crate::log::copied::{CopiedLog, TailStore, in_parallel};
 use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
-use larder_core::{Error, Result, Timestamp, existing, stop};
+use larder_core::{Error, Result, Timestamp, stop};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,8 +29,6 @@ const ADDITIONS_MAX: u32 = 64;
 const ADDED_MAX_BYTES: usize = 1 << 20;
 /// The index is sent when the log has grown by this many bytes for this long. A restore replays the rest.
 const INDEX_DUE: [(u64, i64); 3] = [(2 << 30, 0), (32 << 20, HOUR_NS), (1, 7 * DAY_NS)];
-/// The number of bytes that an [`EndMark`] covers.
-const MARKED_BYTES: u32 = 4 << 10;
 /// One round deletes at most the size of the copy divided by this.
 const PRUNED_SHARE: u64 = 10;
 /// The most leavers that are deleted between two checks of the owner. Changes wait for that long.
@@ -130,11 +129,8 @@ impl SenderParts {
 
     /// Returns the mark of the local log at `position`, or `None` if it does not reach there.
     fn mark(&self, position: LogPosition) -> Result<Option<EndMark>> {
-        let len = position.offset().min(MARKED_BYTES);
-        let Some(file) = existing(self.engine.segments.file(position.segment()))? else { return Ok(None) };
-        let bytes = file.read_at((position.offset() - len).into(), len as usize)?;
-        let mark = EndMark { position, hash: *blake3::hash(&bytes).as_bytes() };
-        Ok((position <= self.engine.appender.end()).then_some(mark))
+        let mark = ends::mark(&self.copied.disk, position)?;
+        Ok(mark.filter(|_| position <= self.engine.appender.end()))
     }
 }
 
@@ -227,8 +223,9 @@ impl Sender {
         if is_start {
             self.connect()?;
         }
-        if self.pending.is_some() {
-            return self.store().map(|()| true);
+        let is_repeated = self.pending.is_some();
+        if is_repeated {
+            self.store()?;
         }
         let lag_ns = parts.copy.settings.lag_ns;
         let is_late =
@@ -238,22 +235,21 @@ impl Sender {
         let is_pressing = is_late || is_long || is_start || urgency == Urgency::Now;
         let files = self.draft.changed_files(&parts.copied, &parts.copy.settings.files)?;
         let is_log_due = is_pressing && end > self.draft.state.end.position;
-        if !is_log_due && !self.is_changed && files.is_empty() && !self.is_index_due(now) {
-            if has_failed || has_passed(self.checked, lag_ns, now) {
-                self.check_owner()?;
+        let is_due = is_log_due || self.is_changed || !files.is_empty() || self.is_index_due(now);
+        if is_due {
+            if self.draft.generation == 0 {
+                self.claim()?;
             }
-            return Ok(false);
+            self.prepare(&files, now)?;
+            self.store()?;
+        } else if has_failed || has_passed(self.checked, lag_ns, now) {
+            self.check_owner()?;
         }
-        if self.draft.generation == 0 {
-            self.claim()?;
-        }
-        self.prepare(&files, now)?;
-        self.store()?;
         let mut progress = parts.progress.lock();
         if progress.end >= end {
             progress.unsent_since = (parts.engine.appender.end() > progress.end).then_some(now);
         }
-        Ok(true)
+        Ok(is_due || is_repeated)
     }
 
     /// Checks that this data directory may continue the copy, and reads the newest state.
@@ -394,23 +390,24 @@ impl Sender {
         state.added.clear();
         state.advance(*generation, now, std::mem::take(left));
         self.pending = Some(state::encode(&Entry::State(Box::new(state.clone()))));
+        self.is_changed = false;
         Ok(())
     }
 
     /// Stores the pending entry.
     fn store(&mut self) -> Result<()> {
-        if self.is_changed {
+        let is_state = self.draft.state.entries.first == self.draft.state.entries.last;
+        if is_state {
             self.check_own_marker()?;
         }
         self.check_owner()?;
         let SenderParts { engine, copied, tail, .. } = &*self.parts;
         let state = &self.draft.state;
         owners::store(&copied.objects, state.entries, self.pending.as_deref().unwrap_or_default())?;
-        if state.entries.first == state.entries.last {
+        if is_state {
             engine.reserve.with_reserve(|| copied.update(|local| local.state = state.clone()))?;
         }
         self.pending = None;
-        self.is_changed = false;
         self.parts.show(state);
         self.parts.confirm(CopyRole::Owner);
         tail.as_ref().map_or(Ok(()), |tail| tail.trim(state.end.position.0))

@@ -3,12 +3,14 @@
 //! The copy and the tail together have all that was acknowledged. A directory is trusted beyond them only if
 //! no other owner came after it.
 
+use super::ends;
 use super::parts::CopyParts;
 use super::restore::{self, complete, has_drive};
 use crate::log::copied::owners::{self, Owner};
 use crate::log::copied::state::CopyState;
-use crate::log::copied::{CopiedLog, TailStore};
+use crate::log::copied::{CopiedLog, TailStore, row_name};
 use crate::log::disk::Disk;
+use crate::log::format::position::LogPosition;
 use crate::log::format::superblock;
 use crate::log::recover::boot_of;
 use crate::log::segments;
@@ -93,25 +95,40 @@ pub(super) fn prepare(
         return Err(restore::gap());
     }
     let was_owner = found.is_some_and(|(_, owner)| is_own(copied, &owner));
-    let is_kept = known.is_none() || was_owner && has_all_writes(copied, parts)?;
-    // Before the marker, which would make an outdated directory look like the last owner's.
+    let is_kept = match &known {
+        Some(known) if was_owner && copied.local().has_tail => {
+            is_intact(copied, parts)? && has_last_bytes(copied, known, tail)?
+        }
+        Some(_) => was_owner,
+        None => true,
+    };
+    // Before the marker, which would make an outdated directory look like the last owner's, and would stop a
+    // server that has continued the copy without the database.
     if is_kept {
         copied.update(|_| {})?;
     } else {
-        give_up(copied, parts, &complete(known.clone())?)?;
+        replace(copied, parts, &complete(known.clone())?, tail)?;
     }
     let owner = Owner { token: copied.local().token, host: copy.host.clone() };
     owners::claim(objects, last, tail.generation(), &owner)?;
-    let had_state = known.is_some();
+    let entries = known.as_ref().map(|known| known.entries);
     let newest = owners::newest_state(objects, tail.generation(), known)?;
-    if is_kept && (had_state || newest.is_none()) {
+    if is_kept && (entries.is_some() || newest.is_none()) {
         return Ok(newest);
     }
     let newest = complete(newest)?;
-    give_up(copied, parts, &newest)?;
-    restore::fill(copied, &newest)?;
-    restore::finish(copied, parts, &newest, Some(tail))?;
+    if entries != Some(newest.entries) {
+        replace(copied, parts, &newest, tail)?;
+    }
+    restore::finish(copied, parts, &newest)?;
     Ok(Some(newest))
+}
+
+/// Replaces the content of the directory with `state` and the rows after it.
+fn replace(copied: &CopiedLog, parts: &LogParts, state: &CopyState, tail: &dyn TailStore) -> Result<()> {
+    give_up(copied, parts, state)?;
+    restore::fill(copied, state)?;
+    restore::append_rest(copied, state, Some(tail))
 }
 
 /// Returns true if `owner` is this directory, and it has a whole store.
@@ -120,12 +137,24 @@ fn is_own(copied: &CopiedLog, owner: &Owner) -> bool {
     owner.token == local.token && !local.is_partial && copied.disk.path(superblock::NAME).exists()
 }
 
-/// Returns true if the log of the last owner has all that it acknowledged. After a power cut, the tail may
-/// have more: both are written at the same time.
-fn has_all_writes(copied: &CopiedLog, parts: &LogParts) -> Result<bool> {
+/// Returns true if the disk has kept all writes. After a power cut, the tail may have more: both are written
+/// at the same time.
+fn is_intact(copied: &CopiedLog, parts: &LogParts) -> Result<bool> {
     let boot = (!parts.boot_id.is_empty()).then(|| boot_of(&parts.boot_id));
     let is_intact = copied.disk.superblock()?.is_some_and(|found| found.clean || Some(found.boot) == boot);
-    Ok(!copied.local().has_tail || is_intact && !copied.disk.path(segments::SYNC_FAILED).exists())
+    Ok(is_intact && !copied.disk.path(segments::SYNC_FAILED).exists())
+}
+
+/// Returns true if the disk has the ends of `state` and of the tail. A snapshot of the last owner's directory
+/// has its token, but may be older.
+fn has_last_bytes(copied: &CopiedLog, state: &CopyState, tail: &dyn TailStore) -> Result<bool> {
+    let mut has_them = ends::mark(&copied.disk, state.end.position)? == Some(state.end);
+    tail.each_row(state.end.position.0.max(tail.stop().saturating_sub(1)), &mut |row| {
+        let bytes = copied.objects.open(&row_name(row.stop), row.body)?;
+        has_them &= ends::has_before(&copied.disk, LogPosition(row.stop), &bytes)?;
+        Ok(())
+    })?;
+    Ok(has_them)
 }
 
 /// Marks the directory as partial, so that `state` may replace its content.
