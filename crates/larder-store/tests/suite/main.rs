@@ -2,6 +2,7 @@
 
 mod catalog;
 mod conformance;
+mod copy;
 mod log;
 mod model;
 mod projects;

@@ -20,12 +20,12 @@ fn open(folder: &Path) -> Arc<LogStore> {
 }
 
 /// A mounted tmpfs. Dropping it unmounts.
-struct Small(tempfile::TempDir);
+pub struct Small(tempfile::TempDir);
 
 impl Small {
     /// Returns `None` and prints the reason if mounting is not allowed. Panics in CI, where no test may be
     /// skipped.
-    fn mount() -> Option<Self> {
+    pub fn mount() -> Option<Self> {
         let skip = |why: &str| {
             assert!(!in_ci(), "may not be skipped in CI: {why}");
             println!("skipped: {why}");
@@ -45,7 +45,7 @@ impl Small {
         }
     }
 
-    fn store(&self) -> PathBuf {
+    pub fn store(&self) -> PathBuf {
         self.0.path().join("store")
     }
 }

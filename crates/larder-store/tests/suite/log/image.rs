@@ -99,7 +99,9 @@ impl Image {
                     _ => {}
                 }
             }
-            std::fs::write(root.join(name), bytes).expect("the file is written");
+            let path = root.join(name);
+            std::fs::create_dir_all(path.parent().unwrap_or(root)).expect("the folder is created");
+            std::fs::write(path, bytes).expect("the file is written");
         }
     }
 
