@@ -103,7 +103,7 @@ impl Evictor {
     fn evict_in(&self, _turn: &MutexGuard<'_, ()>, bytes: u64) -> Result<u64> {
         let SenderParts { engine, copied, progress, .. } = &*self.parts;
         // While the object store is away, evicted files could not be read.
-        let is_there = progress.lock().status.error.is_none();
+        let is_there = !progress.lock().is_away;
         let is_left = engine.segments.removable_before().is_none();
         if bytes == 0 || !is_there || is_left || !self.has_holes() {
             return Ok(0);

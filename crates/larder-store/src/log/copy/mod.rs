@@ -101,10 +101,14 @@ impl LogCopy {
     /// Does what is due: sends, evicts, and once a day deletes expired objects. The caller owns the clock and
     /// should call this every second. It returns early if its work is cancelled.
     pub fn tend(&self) -> Result<()> {
-        while self.sender.lock().send(Urgency::WhenDue)? {
+        loop {
+            let sent = self.sender.lock().send(Urgency::WhenDue);
+            // Also after an error: sending needs a little room, too.
             self.evictor.make_room();
+            if !sent? {
+                break;
+            }
         }
-        self.evictor.make_room();
         self.sender.lock().prune_if_due()
     }
 

@@ -50,6 +50,8 @@ pub(super) struct Progress {
     /// The end of the log in the last stored entry.
     pub end: LogPosition,
     pub unsent_since: Option<Timestamp>,
+    /// True if the last attempt to send failed, and not because the disk is full.
+    pub is_away: bool,
     pub status: CopyStatus,
 }
 
@@ -204,7 +206,9 @@ impl Sender {
     fn report<T>(&self, outcome: Result<T>) -> Result<T> {
         // Cancelled work says nothing about the object store.
         if stop::check().is_ok() {
-            self.parts.progress.lock().status.error = outcome.as_ref().err().map(ToString::to_string);
+            let mut progress = self.parts.progress.lock();
+            progress.status.error = outcome.as_ref().err().map(ToString::to_string);
+            progress.is_away = outcome.as_ref().is_err_and(|error| !error.kind().is_full());
         }
         outcome
     }
@@ -236,14 +240,16 @@ impl Sender {
         let files = self.draft.changed_files(&parts.copied, &parts.copy.settings.files)?;
         let is_log_due = is_pressing && end > self.draft.state.end.position;
         let is_due = is_log_due || self.is_changed || !files.is_empty() || self.is_index_due(now);
+        // After a failure, a cheap request comes first: each attempt reads, seals and may make a checkpoint.
+        if has_failed || !is_due && has_passed(self.checked, lag_ns, now) {
+            self.check_owner()?;
+        }
         if is_due {
             if self.draft.generation == 0 {
                 self.claim()?;
             }
             self.prepare(&files, now)?;
             self.store()?;
-        } else if has_failed || has_passed(self.checked, lag_ns, now) {
-            self.check_owner()?;
         }
         let mut progress = parts.progress.lock();
         if progress.end >= end {
@@ -382,7 +388,8 @@ impl Sender {
         self.draft.send_log(&engine.segments, copied, position)?;
         self.draft.send_files(copied, files)?;
         if let Some(snapshot) = snapshot {
-            self.draft.send_index(copied, snapshot, now)?;
+            // A damaged index is rebuilt. Otherwise no state would be stored any more.
+            self.draft.send_index(copied, snapshot, now).inspect_err(|error| engine.index_failed(error))?;
             self.is_index_wanted = false;
         }
         let Draft { state, left, generation, .. } = &mut self.draft;

@@ -13,6 +13,7 @@ use crate::log::record_reader::RecordReader;
 use crate::log::segments::Segments;
 use crate::log::slot::Slot;
 use larder_core::{Error, Result, Timestamp};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -34,6 +35,8 @@ pub(super) struct Draft {
     pub generation: u32,
     /// The number of files that were sent in this generation.
     files: u32,
+    /// Files of the index that were sent before another one failed. They are not sent again.
+    unlisted: Vec<CopiedFile>,
 }
 
 /// The index at a checkpoint.
@@ -164,14 +167,20 @@ impl Draft {
         time: Timestamp,
     ) -> Result<()> {
         let Snapshot { superblock, complete_to, files, gone } = snapshot;
-        let before = self.state.index.as_ref().map(|index| index.files.clone()).unwrap_or_default();
+        let listed = self.state.index.iter().flat_map(|index| &index.files);
+        let before: Vec<CopiedFile> = listed.chain(&self.unlisted).cloned().collect();
+        let new = Mutex::new(Vec::new());
         let files: Vec<_> = files.into_iter().map(|file| (file, self.next_file_name())).collect();
         let files = in_parallel(&files, |(file, object)| {
             match before.iter().find(|sent| sent.name == file.name && sent.checksum == file.checksum) {
                 Some(sent) => Ok(sent.clone()),
-                None => send_file(copied, &file.name, &file.read()?, object.clone()),
+                None => send_file(copied, &file.name, &file.read()?, object.clone())
+                    .inspect(|sent| new.lock().push(sent.clone())),
             }
-        })?;
+        });
+        self.unlisted.extend(new.into_inner());
+        let files = files?;
+        self.unlisted.clear();
         let replaced = before.into_iter().filter(|file| !files.contains(file));
         self.left.extend(replaced.map(|file| (file.object, file.bytes)));
         self.state.index = Some(CopiedIndex { superblock, complete_to, time, files });

@@ -50,7 +50,14 @@ impl Segments {
         let list = Mutex::new(SegmentList::open(disk.clone(), format, has_list)?);
         let segments =
             Self { disk, format, list, numbers, open: Mutex::default(), lengths: Mutex::default(), copy };
-        for number in segments.missing() {
+        let mut missing = segments.missing();
+        if let Some(copy) = segments.copy.as_ref().filter(|_| !has_list) {
+            // Some may have been compacted. They come back, too, as they do in a restore.
+            let local = copy.local();
+            missing
+                .extend(local.state.segments.keys().filter(|number| !segments.reaches(**number, **number)));
+        }
+        for number in missing {
             if let Some(copy) = segments.copy.as_ref().filter(|copy| copy.finished_len(number).is_some()) {
                 copy.allow_holes()?;
                 segments.numbers.lock().insert(number);

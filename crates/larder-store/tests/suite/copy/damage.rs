@@ -1,7 +1,7 @@
 //! Damage on the disk repairs itself from the copy, and damage in the copy from the disk.
 
 use super::fixture::*;
-use crate::log::fixture::{flip, noise};
+use crate::log::fixture::{flip, noise, ruin_index};
 use larder_core::ErrorKind;
 use larder_store::ChunkStore;
 use larder_store::log::LogStore;
@@ -93,6 +93,28 @@ fn a_deleted_or_shortened_segment_comes_back() {
         assert_eq!(machine.copied_files(), drive);
         assert_whole(&store, &drive);
     }
+}
+
+#[test]
+fn a_segment_that_was_lost_with_the_superblock_comes_back() {
+    let (machine, store, drive) = copied();
+    drop(store);
+    for path in [&machine.segments()[1], &machine.folder.join("superblock")] {
+        std::fs::remove_file(path).expect("the file is deleted");
+    }
+    assert_whole(&machine.open(), &drive);
+}
+
+#[test]
+fn a_damaged_index_is_not_sent_and_does_not_stop_the_copy() {
+    let (machine, store, mut drive) = copied();
+    drive.extend(fill(&store, 16..17));
+    store.checkpoint().expect("the index is written");
+    ruin_index(&machine.folder);
+    machine.pass(8 * DAY);
+    println!("{:?}", copy(&store).flush());
+    flush(&store);
+    assert_eq!(machine.copied_files(), drive);
 }
 
 #[test]

@@ -2,11 +2,13 @@
 
 use super::fixture::*;
 use crate::log::full_disk::Small;
-use larder_core::{ErrorKind, Timestamp};
+use larder_core::{Error, ErrorKind, Timestamp};
 use larder_store::log::copy::{Restore, has_copy};
 use larder_store::log::{LogSettings, LogStore};
 use larder_testkit::Random;
 use larder_testkit::objects::Faults;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 #[test]
 fn a_drive_gets_a_copy_later_and_is_restored_lazily() {
@@ -245,4 +247,43 @@ fn a_drive_grows_beyond_its_disk() {
     copy(&store).tend().expect("there is room again");
     fill(&store, 1000..1004);
     flush(&store);
+}
+
+#[test]
+fn a_disk_that_another_program_has_filled_gets_room() {
+    let Some(disk) = Small::mount() else { return };
+    let mut machine = Machine::new();
+    machine.folder = disk.store();
+    let store = machine.open();
+    let mut drive = fill(&store, 0..10);
+    evict(&store);
+    assert_eq!(files(&store), drive);
+    drive.extend(fill(&store, 10..14));
+    std::fs::remove_file(machine.folder.join("reserve")).expect("the reserve is used up");
+    std::fs::write(machine.folder.with_file_name("other"), vec![1; 24 << 20]).expect_err("the disk is full");
+    for _ in 0..3 {
+        machine.pass(HOUR);
+        println!("{:?}", copy(&store).tend());
+    }
+    assert_eq!(copy(&store).status().error, None);
+    assert_eq!(machine.copied_files(), drive);
+}
+
+#[test]
+fn an_index_that_fails_to_be_sent_leaves_no_objects_behind() {
+    let machine = Machine::forgetful();
+    let store = machine.open();
+    fill(&store, 0..1);
+    // Of the three files of the index, each attempt can send one.
+    let puts = Arc::new(AtomicU64::new(0));
+    let counted = puts.clone();
+    machine.objects.set_hook(move |_, name| {
+        let fails = name.starts_with("file/") && counted.fetch_add(1, Ordering::Relaxed) > 0;
+        if fails { Err(Error::unavailable("the line is weak")) } else { Ok(()) }
+    });
+    let attempts = (1..10).find(|_| {
+        puts.store(0, Ordering::Relaxed);
+        copy(&store).flush().is_ok()
+    });
+    assert_eq!(attempts, Some(machine.objects.names("file/").len()));
 }
