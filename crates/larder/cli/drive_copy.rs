@@ -94,7 +94,7 @@ pub fn summary(copy: &CopyAnswer) -> String {
         _ if !copy.is_complete => format!("cannot be restored yet: {unsent} not sent"),
         _ if copy.unsent_bytes == 0 => "up to date".to_owned(),
         // The data directory does not record each small object that was sent.
-        Role::Unknown => format!("the bucket was not reached yet: up to {unsent} not sent"),
+        Role::Unknown => format!("not compared with the bucket yet: up to {unsent} not sent"),
         Role::Owner => format!("{} late: {unsent} not sent", duration(copy.late_s)),
     };
     copy.error.iter().fold(state, |state, error| format!("{state}: {error}"))
@@ -110,9 +110,10 @@ fn described(copy: &CopyAnswer) -> String {
     let mut fields = Fields::default();
     fields.add("Copy", &copy.url);
     fields.add("State", summary(copy));
-    if copy.role != Role::View {
-        fields.add("Lag", format!("changes are sent after {}", duration(copy.lag_s)));
+    if copy.role == Role::View {
+        return fields.to_string();
     }
+    fields.add("Lag", format!("changes are sent after {}", duration(copy.lag_s)));
     fields.add("Bucket", format!("{}, and {} for the past", size(copy.copied_bytes), size(copy.kept_bytes)));
     fields.add("Disk", size(copy.local_bytes));
     fields.add_each("Back to", copy.oldest.as_deref().map(local));

@@ -22,8 +22,7 @@ use std::path::Path;
 pub fn prepare(store: &StoreSettings, config: &CopyConfig) -> Result<Option<DriveCopy>> {
     let data = &store.data;
     let earlier = CopyRecord::read(data)?;
-    let url = config.url.as_ref().map(ToString::to_string);
-    let Some(url) = url.or_else(|| Some(earlier.as_ref()?.url.clone())) else { return Ok(None) };
+    let Some(url) = url(config, earlier.as_ref()) else { return Ok(None) };
     let known_key = known_key(data, config, earlier.as_ref())?;
     if known_key.is_none() && has_copy(data) {
         return Err(
@@ -60,11 +59,12 @@ pub fn restore(
     ask_key: impl FnOnce() -> Result<[u8; 32]>,
 ) -> Result<()> {
     let data = &store.data;
-    let url = config.url.as_ref().ok_or_else(|| Error::invalid("--at needs --from"))?.to_string();
+    let earlier = CopyRecord::read(data)?;
+    let url = url(config, earlier.as_ref()).ok_or_else(|| Error::invalid("--from needs a URL"))?;
     let occupied = |what: &str| {
         Error::exists(format!("{} {what}", data.display())).advise("choose an empty directory with --data")
     };
-    if let Some(earlier) = CopyRecord::read(data)? {
+    if let Some(earlier) = earlier {
         return match earlier.view {
             _ if earlier.url != url => Err(occupied("holds a drive with another copy")),
             Some(view) if at != Some(&view.asked) => {
@@ -89,6 +89,15 @@ pub fn restore(
     })?;
     record.view = at.map(|at| PastView { asked: at.to_owned(), as_of: time::rfc3339(restored.as_of) });
     record.save(data)
+}
+
+/// Returns the URL of the settings, or else that of the last start. Without the variables that have named
+/// its endpoint then, the same bucket and prefix do not mean Amazon.
+fn url(config: &CopyConfig, earlier: Option<&CopyRecord>) -> Option<String> {
+    let given = config.url.as_ref().map(ToString::to_string);
+    let earlier = earlier.map(|earlier| earlier.url.clone());
+    let same = earlier.filter(|url| given.as_ref().is_none_or(|given| url.starts_with(&format!("{given}?"))));
+    same.or(given)
 }
 
 /// Returns the key of the settings, or else that in the data directory.

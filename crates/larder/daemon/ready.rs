@@ -116,6 +116,10 @@ impl Ready {
         if self.published.is_some() {
             return vec!["Next     leave this running: others read the files from this machine".to_owned()];
         }
+        if self.copy.as_ref().is_some_and(|copy| copy.record.view.is_some()) {
+            let data = self.data.display();
+            return vec![format!("Next     copy out what you need, end this server, and delete {data}")];
+        }
         let verb = if self.projects.is_some() {
             "open the folders in"
         } else if self.is_read_only {

@@ -76,7 +76,7 @@ fn the_key_is_shown_once_and_brings_the_drive_back() {
     drop(server);
     let home = home.with_variable("AWS_ACCESS_KEY_ID", "");
     assert_eq!(copy(&home, "send")["unsent_bytes"], 0, "a command needs neither settings nor a server");
-    let (server, again) = start(&home, &[]);
+    let (server, again) = start(&home, &["--copy", "s3://larder/home"]);
     assert!(again["copy"] == ready["copy"] && again["copy_key"].is_null(), "{again}");
     drop(server);
 
@@ -147,7 +147,8 @@ fn damage_on_the_disk_repairs_itself_from_the_copy() {
     let server = home.start();
     assert!(get(&mut server.client(), "read") == read);
     home.run(&["admin", "scrub"], LIMIT_S).ok();
-    assert_eq!(server.client().metric("larder_copy_repaired_chunks_total"), 2);
+    // The server hashes files by itself, and two readers of one chunk may both repair it.
+    assert!(server.client().metric("larder_copy_repaired_chunks_total") >= 2);
     bucket.kill();
     assert!(get(&mut server.client(), "scrubbed") == scrubbed);
 }

@@ -3,7 +3,7 @@
 use super::{LIMIT_S, bucket_in_memory, copy, get, place, put, state, warnings};
 use crate::server::shares::share;
 use crate::support::http::Client;
-use crate::support::server::{PASSWORD, Place};
+use crate::support::server::{LineProcess, PASSWORD, Place};
 use crate::support::world::{MIB, World};
 use crate::support::{free_port, lacking, process, skip, soon};
 use larder_testkit::Random;
@@ -106,6 +106,16 @@ fn a_view_of_the_past_changes_nothing_in_the_copy() {
     put(&mut server.client(), "letter", b"third");
     assert_eq!(copy(&home, "send")["role"], "owner");
     server.stop();
+
+    // The past becomes a drive of its own.
+    copy(&past, "stop");
+    let again = bucket.url("again");
+    let mut start = past.command(&["serve", "--listen", "127.0.0.1:0", "--copy", &again, "--json"]);
+    let own = LineProcess::start(&mut start);
+    own.line(LIMIT_S);
+    assert_eq!(copy(&past, "send")["role"], "owner");
+    let restored = place(&["--from", &again]);
+    assert_eq!(get(&mut restored.start().client(), "letter"), b"first");
 }
 
 #[test]
