@@ -15,8 +15,9 @@ use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixDatagram;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Time limit of a command, and of a change of the owner, in seconds.
 const LIMIT_S: u64 = 120;
@@ -139,7 +140,7 @@ fn locks_uploads_sessions_and_cursors_outlive_a_killed_owner() {
     second.await_state("standby; the owner is");
     assert!(TcpStream::connect(second.address).is_err(), "a standby has no open port");
     let mut client = first.client();
-    let content = Random::seeded().bytes(6 << 20);
+    let content = Random::seeded().bytes(2 << 20);
     first.put("large", &content);
     let locked = client.ok("LOCK", "/dav/home/large", &[("Timeout", "Second-3600")], LOCK);
     let lock = format!("({})", locked.header("lock-token").expect("there is a token"));
@@ -164,7 +165,9 @@ fn locks_uploads_sessions_and_cursors_outlive_a_killed_owner() {
     };
     let before = fingerprint(&mut client);
     first.place.run(&["project", "add", "photos"], LIMIT_S).ok();
-    let cursor = client.ok("GET", "/api/v1/projects/home", &[], b"").json()["cursor"].take();
+    let device = client.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"laptop"}"#).json();
+    let mut device = Client::bearer(first.address, device["token"].as_str().expect("there is a token"));
+    let cursor = device.ok("GET", "/api/v1/projects/home", &[], b"").json()["cursor"].take();
     first.put("last", b"acknowledged");
 
     replace(&owner, libc::SIGKILL, &standby);
@@ -173,12 +176,12 @@ fn locks_uploads_sessions_and_cursors_outlive_a_killed_owner() {
     assert_eq!(client.send("PUT", "/dav/home/large", &[], b"").expect("it answers").status, 423);
     client.ok("PUT", "/dav/home/large", &[("If", &lock)], b"by the holder of the lock");
     send_chunk(&mut client, 1);
-    assert!(second.get("up") == content[..2 << 20]);
+    assert!(second.get("up") == content);
     Client::anonymous(second.address).ok("GET", "/api/me", &[("Cookie", cookie)], b"");
     assert_eq!(fingerprint(&mut client), before, "clients of Nextcloud would assume a restore");
     client.ok("PUT", "/dav/photos/first", &[], b"");
     let changes = format!("/api/v1/projects/home/changes?after={}", cursor.as_str().unwrap_or(""));
-    assert!(client.ok("GET", &changes, &[], b"").text().contains("\"last\""));
+    assert!(device.moved(second.address).ok("GET", &changes, &[], b"").text().contains("\"last\""));
     assert!(client.metric("larder_tail_rows_total") > 0 && client.metric("larder_owner_generation") > 1);
     stop(standby);
 }
@@ -270,11 +273,12 @@ fn an_owner_is_silent_without_its_database_and_then_goes_on() {
         let mut events = Vec::new();
         socket.read_to_end(&mut events).expect("the socket ends with the lease");
         assert!(!String::from_utf8_lossy(&events).contains("\"file\""));
-        assert!(!writing.is_finished(), "the write is not acknowledged");
-        engines.database.restart();
+        assert_eq!(writing.join().expect("no panic").expect("it answers").status, 503);
     });
+    engines.database.restart();
     assert!(soon(|| machine.health() == Some(200)));
     machine.put("file", b"later");
+    assert_eq!(machine.client().metric("larder_owner_generation"), 1);
     // The same machine does not wait for its own lease.
     drop(owner);
     let owner = machine.own();
@@ -283,13 +287,41 @@ fn an_owner_is_silent_without_its_database_and_then_goes_on() {
 }
 
 #[test]
+fn an_owner_whose_database_was_set_back_begins_again() {
+    let Some(engines) = Engines::start() else { return };
+    let machine = engines.machine();
+    let owner = machine.own();
+    let stop_before = engines.database.sql("SELECT stop FROM larder_drives");
+    machine.put("file", b"only on this disk");
+    engines.database.sql(&format!(
+        "UPDATE larder_drives SET stop = {stop_before}; DELETE FROM larder_tail WHERE stop > {stop_before}"
+    ));
+    next(&owner, "standby");
+    next(&owner, "ready");
+    assert_eq!(machine.get("file"), b"only on this disk");
+    stop(owner);
+}
+
+#[test]
 fn a_standby_waits_for_its_database_and_its_bucket() {
     let Some(mut engines) = Engines::start() else { return };
     let machine = engines.machine();
     engines.database.kill();
-    let waiting = machine.stand_by(&[]);
+    let systemd = UnixDatagram::bind(machine.place.path("notify")).expect("the socket is created");
+    systemd.set_read_timeout(Some(Duration::from_secs(LIMIT_S))).expect("the limit is set");
+    let mut command = machine.command();
+    command.env("NOTIFY_SOCKET", machine.place.path("notify")).env("WATCHDOG_USEC", "200000");
+    let waiting = LineProcess::start(&mut command);
+    let mut expected = vec!["READY=1", "STATUS=standby, blocked", "WATCHDOG=1"];
+    while !expected.is_empty() {
+        let mut message = [0; 1024];
+        systemd.recv(&mut message).expect("a message arrives");
+        expected.retain(|start| !message.starts_with(start.as_bytes()));
+    }
+    drop(systemd);
     machine.await_state("standby, blocked: postgres://");
-    assert!(!machine.place.run(&["doctor"], LIMIT_S).stdout.contains("hidden"));
+    let found = machine.place.run(&["doctor"], LIMIT_S).stdout;
+    assert!(found.contains("standby, blocked") && !found.contains("hidden"), "{found}");
     stop(waiting);
     engines.bucket.kill();
     engines.database.restart();
@@ -311,9 +343,9 @@ fn what_would_bypass_the_owner_is_refused() {
         assert!(refused.code() > 0 && !refused.stderr.contains("hidden"), "{refused}");
     }
     assert_eq!(engines.database.sql("SELECT generation FROM larder_drives"), "1");
+    stop(owner);
     let point = machine.place.path("home").display().to_string();
     assert!(process::run(machine.command().arg(&point), LIMIT_S).stderr.contains("`larder mount ADDRESS`"));
-    stop(owner);
     for arguments in [&["user", "list"][..], &["up", "--no-mount"]] {
         let refused = machine.place.run(arguments, LIMIT_S);
         assert!(refused.stderr.contains("one of several servers"), "{refused}");

@@ -9,17 +9,20 @@ use axum::body::{Body, HttpBody};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use larder_core::{ErrorKind, Result};
+use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep};
+use tokio::task::AbortHandle;
 
 /// Why a request is refused.
 pub const NO_LEASE: &str = "this server cannot confirm that it owns the drive";
+/// Interval at which a connection looks whether the lease has come back.
+const CLOSED_CHECK: Duration = Duration::from_millis(500);
 
 /// What the owner of a drive knows about its right to answer.
 pub trait Lease: Send + Sync {
@@ -51,9 +54,15 @@ impl LeaseGate {
         Self { lease, begun: AtomicU64::new(0), succeeded: Arc::default() }
     }
 
-    /// Returns true while the lease holds.
-    pub fn is_open(&self) -> bool {
-        !self.lease.left().is_zero()
+    /// Makes an answer while the lease holds, and lets it pass. A request that waits for the database ends
+    /// with the lease, so that its client can turn to the next owner.
+    pub(crate) async fn answer(&self, making: impl Future<Output = Response>, is_of_api: bool) -> Response {
+        let made = tokio::select! {
+            biased;
+            () = self.closed() => return refusal(is_of_api),
+            made = making => made,
+        };
+        if self.pass().await { made } else { refusal(is_of_api) }
     }
 
     /// Returns true once what was made before this call may be shown, and false if it must not be.
@@ -64,6 +73,10 @@ impl LeaseGate {
                 () = self.closed() => false,
             };
         is_stored && self.is_open()
+    }
+
+    fn is_open(&self) -> bool {
+        !self.lease.left().is_zero()
     }
 
     async fn stored(&self) -> bool {
@@ -86,7 +99,7 @@ impl LeaseGate {
 }
 
 /// Returns the answer in place of one that has not passed. A change that was requested may have happened.
-pub(crate) fn refusal(is_of_api: bool) -> Response {
+fn refusal(is_of_api: bool) -> Response {
     let status = StatusCode::SERVICE_UNAVAILABLE;
     let mut response = if is_of_api {
         larder_api::problem(status, ErrorKind::Unavailable, NO_LEASE).map(Body::new)
@@ -111,13 +124,13 @@ impl ConnectionGate {
         Arc::new(Self { gate: gate.clone(), is_live: AtomicBool::new(false) })
     }
 
-    /// Takes the answer that is sent next. If it has passed, so have all bytes before it.
+    /// Takes the answer that is sent next. A success has passed, and so have all bytes before it.
     pub(crate) fn answered(&self, response: &Response) {
         let has_length = response.body().size_hint().exact().is_some()
             || response.headers().contains_key(header::CONTENT_LENGTH);
         if !has_length || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             self.is_live.store(true, Ordering::SeqCst);
-        } else if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+        } else if response.status().is_success() {
             self.is_live.store(false, Ordering::SeqCst);
         }
     }
@@ -129,22 +142,83 @@ struct Passage {
     has_passed: Pin<Box<dyn Future<Output = bool> + Send>>,
 }
 
+/// The socket of a connection.
+enum Link<S> {
+    Plain(S),
+    /// A task closes it at the end of the lease. Its user may be waiting for the store, and not look at it.
+    Watched(Arc<Mutex<WatchedSocket<S>>>, AbortHandle),
+}
+
+struct WatchedSocket<S> {
+    socket: Option<S>,
+    /// The task that has used it last.
+    user: Waker,
+}
+
+impl<S: Unpin> Link<S> {
+    fn poll<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        call: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        match self {
+            Self::Plain(socket) => call(Pin::new(socket), context),
+            Self::Watched(watched, _) => {
+                let mut watched = watched.lock();
+                watched.user.clone_from(context.waker());
+                call(Pin::new(watched.socket.as_mut().ok_or_else(|| io::Error::other(NO_LEASE))?), context)
+            }
+        }
+    }
+}
+
+impl<S> Drop for Link<S> {
+    fn drop(&mut self) {
+        if let Self::Watched(watched, task) = self {
+            task.abort();
+            watched.lock().socket = None;
+        }
+    }
+}
+
+/// Closes the socket of a live answer once the lease has ended.
+async fn close_with_lease<S>(own: Arc<ConnectionGate>, watched: Arc<Mutex<WatchedSocket<S>>>) {
+    own.gate.closed().await;
+    while !own.is_live.load(Ordering::SeqCst) {
+        tokio::time::sleep(CLOSED_CHECK).await;
+        own.gate.closed().await;
+    }
+    let mut watched = watched.lock();
+    watched.socket = None;
+    watched.user.wake_by_ref();
+}
+
 /// A connection whose live answers pass the gate. Its writer must offer the same bytes until they are taken.
 pub(crate) struct GatedStream<S> {
-    inner: S,
+    link: Link<S>,
     gate: Option<Arc<ConnectionGate>>,
+    is_vectored: bool,
     /// How many of the next bytes have passed.
     passed_bytes: usize,
     passage: Option<Passage>,
-    /// Wakes the reader when the lease may have ended.
-    lease_end: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S: AsyncWrite + Send + 'static> GatedStream<S> {
+    pub(crate) fn new(socket: S, gate: Option<Arc<ConnectionGate>>) -> Self {
+        let is_vectored = socket.is_write_vectored();
+        let link = match gate.clone() {
+            None => Link::Plain(socket),
+            Some(own) => {
+                let watched = WatchedSocket { socket: Some(socket), user: Waker::noop().clone() };
+                let watched = Arc::new(Mutex::new(watched));
+                Link::Watched(watched.clone(), tokio::spawn(close_with_lease(own, watched)).abort_handle())
+            }
+        };
+        Self { link, gate, is_vectored, passed_bytes: 0, passage: None }
+    }
 }
 
 impl<S> GatedStream<S> {
-    pub(crate) fn new(inner: S, gate: Option<Arc<ConnectionGate>>) -> Self {
-        Self { inner, gate, passed_bytes: 0, passage: None, lease_end: None }
-    }
-
     fn live_gate(&self) -> Option<Arc<LeaseGate>> {
         self.gate.as_ref().filter(|own| own.is_live.load(Ordering::SeqCst)).map(|own| own.gate.clone())
     }
@@ -185,18 +259,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for GatedStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        if let Some(gate) = this.live_gate() {
-            let end = this.lease_end.get_or_insert_with(|| Box::pin(tokio::time::sleep(gate.lease.left())));
-            while end.as_mut().poll(context).is_ready() {
-                let left = gate.lease.left();
-                if left.is_zero() {
-                    return Poll::Ready(Err(io::Error::other(NO_LEASE)));
-                }
-                end.as_mut().reset(Instant::now() + left);
-            }
-        }
-        Pin::new(&mut this.inner).poll_read(context, buffer)
+        self.get_mut().link.poll(context, |socket, context| socket.poll_read(context, buffer))
     }
 }
 
@@ -204,7 +267,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let passed = ready!(this.poll_passed(context, bytes.len()))?;
-        let polled = Pin::new(&mut this.inner).poll_write(context, &bytes[..passed]);
+        let polled = this.link.poll(context, |socket, context| socket.poll_write(context, &bytes[..passed]));
         this.written(polled)
     }
 
@@ -216,25 +279,25 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
         let this = self.get_mut();
         let total = parts.iter().map(|part| part.len()).sum();
         let passed = ready!(this.poll_passed(context, total))?;
-        let polled = match parts.iter().find(|part| !part.is_empty()) {
-            Some(first) if passed < total => {
-                Pin::new(&mut this.inner).poll_write(context, &first[..passed.min(first.len())])
+        let polled = this.link.poll(context, |socket, context| {
+            match parts.iter().find(|part| passed < total && !part.is_empty()) {
+                Some(first) => socket.poll_write(context, &first[..passed.min(first.len())]),
+                None => socket.poll_write_vectored(context, parts),
             }
-            _ => Pin::new(&mut this.inner).poll_write_vectored(context, parts),
-        };
+        });
         this.written(polled)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.inner.is_write_vectored()
+        self.is_vectored
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().inner).poll_flush(context)
+        self.get_mut().link.poll(context, S::poll_flush)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().inner).poll_shutdown(context)
+        self.get_mut().link.poll(context, S::poll_shutdown)
     }
 }
 
@@ -242,7 +305,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use parking_lot::Mutex;
     use std::sync::mpsc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -291,7 +353,7 @@ mod tests {
     async fn a_socket_sends_only_what_is_stored_and_ends_with_the_lease() {
         let (drive, gate, store) = busy();
         let own = ConnectionGate::new(&gate);
-        let (near, _far) = tokio::io::duplex(64);
+        let (near, mut far) = tokio::io::duplex(64);
         let mut stream = GatedStream::new(near, Some(own.clone()));
         own.answered(&"a file".into_response());
         assert!(stream.write(b"a file").now_or_never().is_some());
@@ -300,6 +362,9 @@ mod tests {
         store.send(()).expect("the drive waits");
         assert_eq!(stream.write(b"early, late").await.expect("it is written"), "early".len());
         drive.has_lease.store(false, Ordering::SeqCst);
+        let mut received = String::new();
+        far.read_to_string(&mut received).await.expect("the socket is closed while its user is busy");
+        assert_eq!(received, "a fileearly");
         assert!(stream.read(&mut [0]).await.is_err() && stream.write(b", late").await.is_err());
     }
 }

@@ -11,7 +11,7 @@ use super::connection_account::ConnectionAccount;
 use super::counts::HttpCounts;
 use super::dav_projects::{DavAnswerer, DavProjects};
 use super::file_content;
-use super::lease_gate::{self, LeaseGate};
+use super::lease_gate::LeaseGate;
 use super::nextcloud::address::{AddressTarget, FilesBelow};
 use super::nextcloud::uploads::Uploads;
 use super::nextcloud::{previews, tus};
@@ -97,21 +97,21 @@ impl Web {
             // The user is known later.
             tracing::debug_span!("request", ?id, %method, path = &*path(), user = tracing::field::Empty)
         };
-        let may_answer = self.gate.as_ref().is_none_or(|gate| gate.is_open());
         let mut response = match browser::check(&request, client.proxies, &self.guard.hosts) {
-            _ if !may_answer => lease_gate::refusal(is_of_api),
-            // Pinned, because the future has some 3 KB, and `instrument` and `await` would each copy it.
-            Ok(()) => pin!(self.dispatch(request, client, connection)).instrument(span.clone()).await,
+            Ok(()) => {
+                // Pinned, because the future has some 3 KB, and `instrument` and `await` would each copy it.
+                let answer = pin!(self.dispatch(request, client, connection));
+                let answer = answer.instrument(span.clone());
+                match &self.gate {
+                    None => answer.await,
+                    Some(gate) => Box::pin(gate.answer(answer, is_of_api)).await,
+                }
+            }
             Err((status, why)) => {
                 span.in_scope(|| tracing::debug!(why, %peer, "request refused"));
                 browser::refusal((status, why), is_of_api)
             }
         };
-        if let Some(gate) = self.gate.as_ref().filter(|_| may_answer)
-            && !Box::pin(gate.pass()).await
-        {
-            response = lease_gate::refusal(is_of_api);
-        }
         let is_refusal = response.status().is_client_error() || response.status().is_server_error();
         if is_file && is_refusal {
             // This layer may have refused it. The WebDAV service has set these headers already.

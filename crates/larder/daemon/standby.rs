@@ -32,7 +32,7 @@ pub struct StandbyPlan {
     pub copy: CopyConfig,
     pub database: PostgresUrl,
     pub seat: Arc<Seat>,
-    /// It takes nothing over before this time.
+    /// Until this time, it leaves the drive to others.
     pub earliest: Instant,
 }
 
@@ -65,7 +65,11 @@ pub fn report(seat: &Seat, state: &str) {
     let state = state.replace('\n', " ");
     seat.show(&state);
     sd_notify::notify(&format!("STATUS={state}"));
-    tracing::info!(state, "role changed");
+    if state.starts_with(BLOCKED) {
+        tracing::warn!(state, "cannot take over");
+    } else {
+        tracing::info!(state, "role changed");
+    }
 }
 
 /// Blocks until this server has taken over, and returns the copy with its tail; `None` if it was stopped.
@@ -114,6 +118,7 @@ struct OwnerWatch<'a> {
     copy: DriveCopy,
     parts: LogParts,
     candidate: Candidate,
+    has_seen_owner: bool,
     /// True while another server owns the drive, and the database has confirmed its copy.
     follows: Arc<AtomicBool>,
     follower: Worker<Pauses>,
@@ -136,16 +141,17 @@ impl<'a> OwnerWatch<'a> {
         let is_wanted = follows.clone();
         let run = move |pauses: &Pauses| follow(standby, &is_wanted, pauses);
         let follower = Worker::spawn("larder-follow", &Arc::default(), run)?;
-        Ok(Self { plan, copy, parts, candidate, follows, follower })
+        Ok(Self { plan, copy, parts, candidate, has_seen_owner: false, follows, follower })
     }
 
     fn step(&mut self) -> Result<Step> {
         let owner = self.candidate.watch()?;
         self.follows.store(owner.has_copy && !owner.is_vacant, Ordering::Relaxed);
         if !owner.is_vacant {
+            self.has_seen_owner = true;
             return Ok(Step::Owner(owner.host));
         }
-        if Instant::now() < self.plan.earliest {
+        if !self.has_seen_owner && Instant::now() < self.plan.earliest {
             return Ok(Step::Vacant);
         }
         let url = &self.copy.record.url;
