@@ -56,7 +56,7 @@ const TERMS: &str = "\
 | croc | in the page cache | the code | local relay, `--no-compress`, `--no-local` |
 | wormhole | in the page cache | the code | magic-wormhole with local servers, `--no-listen` |
 | without a copy | as larder | Basic | the same program without `--copy` and `--drive` |
-| S3 client | – | signed | first byte: Larder's client gets 256 KiB; whole file: `rclone cat` |
+| S3 client | – | signed | latency: Larder's client; throughput: `rclone cat` |
 | ext4 | durable at fsync | – | a plain folder |
 | rclone mount | in its cache; uploaded later | – | local folder; in rows of a remote mount, \
 larder's WebDAV; in rows of a copy, the bucket; `--vfs-cache-mode full` |

@@ -218,6 +218,7 @@ pub const ROWS: &[Row] = &[
     row("hand_over", "longest wait of a writer when the owner is stopped", "s", &[Goal::AtMost(3.0)]),
     row("take_over", "the same after kill -9", "s", &[Goal::AtMost(15.0)]),
     row("cold_byte", "first byte of an evicted file", "ms", &[]),
+    row("cold_chunk", "read an evicted chunk of 128 KiB", "ms", &[]),
     row("cold_extra", "the same, less the time of the S3 client", "ms", &[Goal::AtMost(2.0)]),
     row("cold_read", "read an evicted file of 512 MiB", "MiB/s", &[Goal::Peer("S3 client", 0.8)]),
     row("evict", "evict it", "MB/s", &[Goal::AtLeast(150.0)]),

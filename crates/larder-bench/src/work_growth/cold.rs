@@ -17,12 +17,10 @@ use crate::machine::{MIB, fresh_bytes, fresh_seed};
 use crate::table::{Table, median};
 use crate::work_webdav::{SMALL_BYTES, check};
 
-/// The files whose first byte is measured.
+/// The files of each kind whose latency is measured.
 const FILES: usize = 21;
-/// The length of each of them.
-const FILE_BYTES: u64 = MIB;
-/// An average chunk: what Larder fetches and verifies before it sends a byte.
-const CHUNK_BYTES: u64 = 256 << 10;
+/// Their names and lengths. Larder fetches the first MiB of a file before it sends a byte.
+const KINDS: [(&str, u64); 2] = [("file", 2 * MIB), ("chunk", 128 << 10)];
 /// The last segment is never evicted, so this much follows the files that are read.
 const SEGMENT_BYTES: u64 = 256 * MIB;
 /// The time after which a mount is aborted.
@@ -37,7 +35,9 @@ pub fn reads(site: &Site, table: &mut Table) -> io::Result<()> {
     let s3 = client(site).map_err(io::Error::other)?;
     let mut server = site.start("drive", &site.copy_flags())?;
     let mut http = Http::connect(&server)?;
-    let files = (0..FILES).map(|file| (file.to_string(), fresh_bytes(FILE_BYTES)));
+    let files = KINDS.into_iter().flat_map(|(kind, length)| {
+        (0..FILES).map(move |file| (format!("{kind}-{file}"), fresh_bytes(length)))
+    });
     for (name, bytes) in files.chain([("large".into(), large.clone()), ("small".into(), vec![1])]) {
         http.put(&format!("/{name}"), &bytes)?.success("PUT")?;
         s3.put(&name, bytes.into()).map_err(io::Error::other)?;
@@ -52,11 +52,13 @@ pub fn reads(site: &Site, table: &mut Table) -> io::Result<()> {
         server = site.start("drive", &site.copy_flags())?;
         site.options.prepare_machine()?;
         let mut http = Http::connect(&server)?;
-        let ours = first_bytes(|name| first_byte(&mut http, name))?;
-        let theirs =
-            first_bytes(|name| timed_ms(|| s3.get(name, Some(0..CHUNK_BYTES)).map_err(io::Error::other)))?;
-        table.record("cold_byte", "larder", ours);
-        table.record("cold_byte", CLIENT, theirs);
+        let get = |name: &str, range| timed_ms(|| s3.get(name, range).map_err(io::Error::other));
+        table.record("cold_byte", "larder", median_ms("file", |name| first_byte(&mut http, name))?);
+        table.record("cold_byte", CLIENT, median_ms("file", |name| get(name, Some(0..1)))?);
+        let ours = median_ms("chunk", |name| timed_ms(|| http.get(&format!("/{name}"), &mut |_| Ok(()))))?;
+        let theirs = median_ms("chunk", |name| get(name, None))?;
+        table.record("cold_chunk", "larder", ours);
+        table.record("cold_chunk", CLIENT, theirs);
         table.record("cold_extra", "larder", ours - theirs);
         let started = Instant::now();
         table.record("cold_read", "larder", rate(http.get("/large", &mut |_| Ok(()))?, started));
@@ -96,9 +98,9 @@ fn occupied_bytes(site: &Site) -> io::Result<u64> {
     printed.split('\t').next().unwrap_or_default().parse().map_err(io::Error::other)
 }
 
-/// Returns the median of what `read` returns for the names of the files.
-fn first_bytes(mut read: impl FnMut(&str) -> io::Result<f64>) -> io::Result<f64> {
-    Ok(median(&(0..FILES).map(|file| read(&file.to_string())).collect::<io::Result<Vec<_>>>()?))
+/// Returns the median of what `read` returns for the names of the files of a kind.
+fn median_ms(kind: &str, mut read: impl FnMut(&str) -> io::Result<f64>) -> io::Result<f64> {
+    Ok(median(&(0..FILES).map(|file| read(&format!("{kind}-{file}"))).collect::<io::Result<Vec<_>>>()?))
 }
 
 /// Downloads a file, and returns the milliseconds until its first byte.
@@ -122,7 +124,11 @@ fn rclone_reads(site: &Site, name: &str, length: u64, table: &mut Table) -> io::
     let mount = site.mount_rclone(name, "plain")?;
     mount.allow(MOUNT_LIMIT);
     let open = |name: &str| File::open(mount.folder.join(name));
-    table.record("cold_byte", mount.name, first_bytes(|name| timed_ms(|| open(name)?.read_exact(&mut [0])))?);
+    table.record(
+        "cold_byte",
+        mount.name,
+        median_ms("file", |name| timed_ms(|| open(name)?.read_exact(&mut [0])))?,
+    );
     site.options.prepare_machine()?;
     let started = Instant::now();
     let read = io::copy(&mut io::BufReader::with_capacity(MIB as usize, open("large")?), &mut io::sink())?;
