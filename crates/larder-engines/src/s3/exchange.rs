@@ -1,6 +1,7 @@
 //! One request to a store, and its answer. It fails when it makes no progress, however slow the line is.
 
 use super::refusal::Refusal;
+use super::socket::Connector;
 use bytes::{Bytes, BytesMut};
 use http::header::CONTENT_RANGE;
 use http::{Request, StatusCode};
@@ -35,7 +36,7 @@ const BODY_MAX_BYTES: u64 = 1 << 30;
 const REFUSAL_MAX_BYTES: u64 = 64 << 10;
 
 /// Reuses connections.
-pub(super) type Pool = Client<HttpsConnector<HttpConnector>, Upload>;
+pub(super) type Pool = Client<HttpsConnector<Connector>, Upload>;
 
 /// What a store has answered.
 pub(super) enum Answer {
@@ -132,7 +133,7 @@ pub(super) fn new_pool(uses_tls: bool) -> Result<Pool> {
         .pool_max_idle_per_host(IDLE_MAX)
         .pool_timer(TokioTimer::new())
         .http1_max_buf_size(BUFFER_BYTES)
-        .build(connector.wrap_connector(tcp)))
+        .build(connector.wrap_connector(Connector(tcp))))
 }
 
 /// Sends a request, which asks for `range` if there is one, and reads the answer.

@@ -5,6 +5,7 @@
 
 mod exchange;
 mod refusal;
+mod socket;
 mod url;
 
 pub use url::S3Url;
