@@ -51,28 +51,34 @@ pub struct Client {
     address: SocketAddr,
     authorization: String,
     stream: Option<BufReader<TcpStream>>,
+    patience: Duration,
 }
 
 impl Client {
     /// Creates a client for the server at `address`. It connects at the first request.
     pub fn new(address: SocketAddr, user: &str, password: &str) -> Client {
         let authorization = format!("Basic {}", base64(format!("{user}:{password}").as_bytes()));
-        Client { address, authorization, stream: None }
+        Client { authorization, ..Client::anonymous(address) }
     }
 
     /// Creates a client with the token of a device.
     pub fn bearer(address: SocketAddr, token: &str) -> Client {
-        Client { address, authorization: format!("Bearer {token}"), stream: None }
+        Client { address, authorization: format!("Bearer {token}"), ..Client::anonymous(address) }
     }
 
     /// Creates a client without credentials.
     pub fn anonymous(address: SocketAddr) -> Client {
-        Client { address, authorization: String::new(), stream: None }
+        Client { address, authorization: String::new(), stream: None, patience: PATIENCE }
     }
 
     /// Returns the same client for a server at another address.
     pub fn moved(self, address: SocketAddr) -> Client {
         Client { address, stream: None, ..self }
+    }
+
+    /// Returns the same client, which waits at most this long for a connection or a byte.
+    pub fn impatient(self, patience: Duration) -> Client {
+        Client { patience, stream: None, ..self }
     }
 
     /// Returns the value of the Authorization header.
@@ -109,23 +115,31 @@ impl Client {
         body: &[u8],
     ) -> Result<Answer> {
         let is_kept = self.stream.is_some();
-        match self.exchange(method, path, headers, body) {
-            Err(error) if is_kept && is_end(&error) => self.exchange(method, path, headers, body),
+        match self.send_once(method, path, headers, body, || ()) {
+            Err(error) if is_kept && is_end(&error) => self.send_once(method, path, headers, body, || ()),
             answer => answer,
         }
     }
 
-    fn exchange(
+    /// Does the same as [`Client::send`], but never sends the request again. Calls `meanwhile` when the
+    /// request is on its way.
+    ///
+    /// # Errors
+    /// Errors of the connection. The next request opens a new one.
+    pub fn send_once(
         &mut self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: &[u8],
+        meanwhile: impl FnOnce(),
     ) -> Result<Answer> {
         if self.stream.is_none() {
-            self.stream = Some(connect(self.address)?);
+            let stream = TcpStream::connect_timeout(&self.address, self.patience)?;
+            self.stream = Some(ready(stream, self.patience)?);
         }
         let answer = self.request(method, path, headers, body).and_then(|()| {
+            meanwhile();
             let stream = self.stream.as_mut().ok_or(ErrorKind::NotConnected)?;
             read_answer(stream, method == "HEAD")
         });
@@ -194,7 +208,7 @@ fn is_end(error: &Error) -> bool {
 /// # Errors
 /// Errors from connect(2).
 pub fn connect(address: SocketAddr) -> Result<BufReader<TcpStream>> {
-    ready(TcpStream::connect_timeout(&address, PATIENCE)?)
+    ready(TcpStream::connect_timeout(&address, PATIENCE)?, PATIENCE)
 }
 
 /// Connects from the local address `source`, with a limit on all waits.
@@ -205,12 +219,12 @@ pub fn connect_from(source: IpAddr, address: SocketAddr) -> Result<BufReader<Tcp
     let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     net::bind(&socket, &SocketAddr::new(source, 0))?;
     net::connect(&socket, &address)?;
-    ready(TcpStream::from(socket))
+    ready(TcpStream::from(socket), PATIENCE)
 }
 
-fn ready(stream: TcpStream) -> Result<BufReader<TcpStream>> {
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+fn ready(stream: TcpStream, patience: Duration) -> Result<BufReader<TcpStream>> {
+    stream.set_read_timeout(Some(patience))?;
+    stream.set_write_timeout(Some(patience))?;
     stream.set_nodelay(true)?;
     Ok(BufReader::new(stream))
 }

@@ -2,8 +2,11 @@
 //! veth(4).
 
 use super::process;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::ffi::OsStr;
-use std::net::IpAddr;
+use std::fs::File;
+use std::net::{IpAddr, TcpListener};
+use std::os::fd::AsFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -80,6 +83,17 @@ impl Namespace {
     /// Returns the address of programs in the namespace.
     pub fn address(&self) -> IpAddr {
         self.address
+    }
+
+    /// Returns a socket that listens on this port of the loopback address in the namespace.
+    pub fn listen(&self, port: u16) -> TcpListener {
+        let namespace = File::open(format!("/run/netns/{}", self.name)).expect("the namespace exists");
+        // A socket stays in the namespace of the thread that has made it.
+        let inside = std::thread::spawn(move || {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+            TcpListener::bind(("127.0.0.1", port))
+        });
+        inside.join().expect("the thread does not panic").expect("the port is free in the namespace")
     }
 
     /// Returns `command`, changed to run in the namespace: with our files and mounts, but with its own

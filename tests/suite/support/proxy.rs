@@ -5,11 +5,14 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Size of the copy buffer.
 const STEP: usize = 64 << 10;
 /// Reads longer than this contain file content.
 const LONG: usize = 8 << 10;
+/// Time limit of a connection to a server, whose network may drop all packets.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Forwards connections to a server.
 pub struct Proxy {
@@ -46,7 +49,11 @@ struct Shared {
 impl Proxy {
     /// Starts a proxy that forwards to `target`.
     pub fn start(target: SocketAddr) -> Proxy {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        Self::on(TcpListener::bind("127.0.0.1:0").expect("a port is free"), target)
+    }
+
+    /// Does the same for the connections that `listener` gets.
+    pub fn on(listener: TcpListener, target: SocketAddr) -> Proxy {
         let address = listener.local_addr().expect("the address is bound");
         let shared = Arc::new(Shared { target: Mutex::new(Some(target)), ..Shared::default() });
         let serving = shared.clone();
@@ -150,7 +157,8 @@ impl Shared {
     fn forward(self: &Arc<Self>, device: TcpStream) {
         // Locked until the connection is listed, because `redirect` would not cut it otherwise.
         let target = self.target.lock();
-        let Some(server) = target.and_then(|target| TcpStream::connect(target).ok()) else { return };
+        let server = target.and_then(|target| TcpStream::connect_timeout(&target, CONNECTED_WITHIN).ok());
+        let Some(server) = server else { return };
         let ends = [Arc::new(device), Arc::new(server)];
         self.open.lock().extend(ends.clone());
         drop(target);

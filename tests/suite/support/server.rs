@@ -137,7 +137,7 @@ impl Place {
     }
 
     /// Returns `command`, changed to run in the namespace if there is one.
-    fn inside(&self, command: Command) -> Command {
+    pub fn inside(&self, command: Command) -> Command {
         self.namespace.as_ref().map(|namespace| namespace.enter(&command)).unwrap_or(command)
     }
 
@@ -278,7 +278,8 @@ impl Place {
         self.inside(command)
     }
 
-    fn spawn(&self) -> Server {
+    /// Starts a server, and does not wait for it.
+    pub fn spawn(&self) -> Server {
         let mut command = match &self.watchdog {
             Some(watchdog) => {
                 let mut command = self.command(&["up"]);
@@ -291,7 +292,7 @@ impl Place {
             let listen = format!("127.0.0.1:{}", self.port);
             return self.spawn_as(command.args(["--listen", &listen]).args(&self.arguments));
         };
-        let listen = SocketAddr::new(namespace.address(), 0).to_string();
+        let listen = SocketAddr::new(namespace.address(), self.port).to_string();
         command.args(["--listen", &listen, "--insecure-http"]).args(&self.arguments);
         self.spawn_as(&mut namespace.enter(&command))
     }
