@@ -1,6 +1,7 @@
 //! Runs the finished program as users, clients and attackers do.
 
 mod cli;
+mod cluster;
 mod config;
 mod copy;
 mod support;
