@@ -49,7 +49,13 @@ pub fn execute(opened: &OpenDrive, request: CopyRequest, progress: &dyn Fn(TaskP
             encoded(copy.flush().map(|()| CopyAnswer::read(opened)))
         }
         CopyRequest::Verify => encoded(verify(copy, progress)),
-        CopyRequest::Drill => encoded(drill(opened.settings(), settings, progress)),
+        CopyRequest::Drill => encoded(match drill(opened.settings(), settings, progress) {
+            // Eviction keeps a sixteenth of a small disk free, which is less than the drill needs.
+            Err(error) if error.kind().is_full() && copy.evict_all().is_ok_and(|bytes| bytes > 0) => {
+                drill(opened.settings(), settings, progress)
+            }
+            drilled => drilled,
+        }),
         CopyRequest::Evict => {
             step("Evicting");
             encoded(copy.evict_all().map(|evicted_bytes| ChangedAnswer { evicted_bytes, ..unchanged }))
