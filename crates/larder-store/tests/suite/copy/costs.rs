@@ -17,9 +17,13 @@ fn dollars(counts: Counts) -> f64 {
 }
 
 /// Returns a server with the usual settings, whose first state is not counted.
-fn server(lag_ns: i64) -> (Machine, Arc<LogStore>) {
+fn server(lag_ns: i64, segment_mib: u64) -> (Machine, Arc<LogStore>) {
     let mut machine = Machine::new();
-    machine.log = LogSettings { reserve_bytes: 1 << 20, ..LogSettings::default() };
+    machine.log = LogSettings {
+        segment_bytes: (segment_mib << 20) as u32,
+        reserve_bytes: 1 << 20,
+        ..LogSettings::default()
+    };
     machine.settings.lag_ns = lag_ns;
     let store = machine.open();
     flush(&store);
@@ -38,7 +42,7 @@ fn pass(machine: &Machine, store: &LogStore, ns: i64) {
 #[test]
 fn a_month_of_a_household_costs_cents() {
     let mut random = Random::seeded();
-    let (machine, store) = server(MINUTE);
+    let (machine, store) = server(MINUTE, 256);
     for session in 0..30 * 4 {
         let end = machine.now().0 + 6 * HOUR;
         put(&store, &random.bytes(40_000));
@@ -63,7 +67,7 @@ fn a_month_of_a_household_costs_cents() {
 fn constant_small_changes_cost_one_request_for_each_lag() {
     // With the checks of the owner. A change is sent three seconds before the lag is over.
     for (lag_ns, hours, dollars_max) in [(MINUTE, 3, 0.28), (10 * SECOND, 1, 1.9)] {
-        let (machine, store) = server(lag_ns);
+        let (machine, store) = server(lag_ns, 256);
         for second in 0..hours * 3600 {
             set(&store, &format!("n{}", second % 100), Some(&noise(second, 100)));
             pass(&machine, &store, SECOND);
@@ -78,8 +82,8 @@ fn constant_small_changes_cost_one_request_for_each_lag() {
 
 #[test]
 fn a_gigabyte_takes_few_requests_and_a_chunk_one() {
-    let mib = number("LARDER_COPY_MIB", 40);
-    let (machine, store) = server(MINUTE);
+    let mib = number("LARDER_COPY_MIB", 33);
+    let (machine, store) = server(MINUTE, (mib - 1).min(256));
     let before = machine.objects.counts();
     let mut ids = Vec::new();
     // Ten MiB a second.
@@ -95,18 +99,18 @@ fn a_gigabyte_takes_few_requests_and_a_chunk_one() {
     let counts = machine.objects.counts();
     let puts = counts.puts - before.puts;
     println!("{mib} MiB: {puts} PUTs, {} for each GiB, {counts:?}", puts * 1024 / mib);
-    // One for each 16 MiB and as many for states, and a few for the index.
-    assert!(puts <= mib / 8 + 8);
+    // One for each 16 MiB, four more for each segment, and a few for the end and the index.
+    assert!(puts <= mib / 16 + mib / 64 + 14);
     assert!(counts.put_bytes < (mib << 20) * 102 / 100);
     let next = machine.other();
     let restored = next.restore();
     let before = next.objects.counts();
-    for id in ids.iter().step_by(8).take(20) {
+    for id in ids.iter().step_by(4).take(20) {
         restored.get(id).expect("the chunk is fetched");
     }
     let counts = next.objects.counts();
     let gets = counts.gets - before.gets;
     let got_bytes = counts.got_bytes - before.got_bytes;
     println!("restore: {before:?}; 20 chunks of 256 KiB: {gets} GETs, {got_bytes} bytes");
-    assert!(gets <= 22 && got_bytes <= 20 * (330 << 10));
+    assert!((20..=22).contains(&gets) && got_bytes <= 20 * (330 << 10));
 }
