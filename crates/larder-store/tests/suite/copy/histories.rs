@@ -10,8 +10,8 @@ use larder_store::log::{LogKv, LogSettings, LogStore};
 use larder_store::{ChunkStore, KvCatalog, Lease, Put, conformance, forward_kv};
 use larder_testkit::Random;
 use larder_testkit::objects::Faults;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 
 const FAULTS: Faults = Faults { busy: 9, lost_answer: 9, short_body: 12, wrong_body: 12 };
 
@@ -197,6 +197,29 @@ fn a_failing_bucket_causes_no_loss_and_no_wrong_byte() {
     (0..rounds(2)).for_each(|_| run(&mut random, Some(FAULTS)));
 }
 
+#[test]
+fn a_fetch_answers_once_and_brings_its_chunks() {
+    let machine = Machine::new();
+    let store = machine.open();
+    let drive = fill(&store, 0..14);
+    evict(&store);
+    let ids: Vec<ChunkId> = drive.values().map(|seed| id(*seed)).collect();
+    let fetch = |ids: &[ChunkId]| {
+        let (sender, receiver) = mpsc::channel();
+        store.fetch(ids, Box::new(move |outcome| drop(sender.send(outcome))));
+        receiver.iter().map(|outcome| outcome.map_err(|error| error.kind())).collect::<Vec<_>>()
+    };
+    machine.objects.set_away(true);
+    assert_eq!(fetch(&ids[..5]), [Err(ErrorKind::Unavailable)]);
+    machine.objects.set_away(false);
+    assert_eq!(fetch(&ids[5..]), [Ok(())]);
+    let gets = machine.objects.counts().gets;
+    (5..14).for_each(|seed| assert!(store.get(&id(seed)).expect("it is here") == body(seed)));
+    assert_eq!(machine.objects.counts().gets, gets);
+    store.prefetch(&ids);
+    assert_eq!(files(&store), drive);
+}
+
 /// Stops the other threads, also after a panic.
 struct Stops<'a>(&'a AtomicBool);
 
@@ -220,7 +243,10 @@ fn writes_reads_collections_and_evictions_run_at_once() {
         &|| _ = collect(&store),
         &|| _ = evict(&store),
         &|| _ = machine.expire(&store).expect("the leavers are deleted"),
-        &|| (100..106).for_each(|seed| assert!(store.get(&id(seed)).expect("it is read") == body(seed))),
+        &|| {
+            store.prefetch(&[id(103), id(104), id(105)]);
+            (100..106).for_each(|seed| assert!(store.get(&id(seed)).expect("it is read") == body(seed)));
+        },
     ];
     std::thread::scope(|scope| {
         let _stops = Stops(&is_over);
