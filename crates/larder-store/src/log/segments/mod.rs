@@ -316,6 +316,10 @@ impl Segments {
         let Some(copy) = copy else { return Err(error) };
         let is_evicted =
             self.lacks_head(start.segment()) || self.is_hole(LogPosition(start.0 + u64::from(len / 2)));
+        // Another reader may have filled the hole meanwhile. That is not damage.
+        if !is_evicted && let Ok(found) = self.exact(start, len as usize).and_then(&verify) {
+            return Ok(found);
+        }
         let Some(bytes) = copy.read(start, len)? else { return Err(error) };
         let found = verify(bytes.clone())?;
         copy.count_fetched(start, is_evicted);
