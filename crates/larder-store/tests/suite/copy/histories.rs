@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
 const FAULTS: Faults = Faults { busy: 9, lost_answer: 9, short_body: 12, wrong_body: 12 };
+/// The step of [`maintain`] that scrubs.
+const SCRUB: u64 = 5;
 
 /// Sends and evicts everything after each change. At the end, a restore must give the same index.
 struct Evicting {
@@ -108,7 +110,7 @@ fn maintain(machine: &Machine, store: &Arc<LogStore>, step: u64) -> Result<()> {
         1 => store.rebuild(),
         2 | 3 => try_collect(store).map(drop),
         4 => machine.expire(store).map(drop),
-        5 => store.scrub(&mut |_| ()).map(|scrubbed| {
+        SCRUB => store.scrub(&mut |_| ()).map(|scrubbed| {
             assert_eq!((scrubbed.damaged.len(), scrubbed.damaged_records, scrubbed.lost), (0, 0, 0));
         }),
         6 => try_files(store).map(drop),
@@ -153,10 +155,15 @@ fn run(random: &mut Random, faults: Option<Faults>) {
     let mut store = machine.open();
     let mut drive = Files::new();
     for _ in 0..40 {
-        machine.objects.set_faults(random.next(), faults.unwrap_or_default());
+        let step = random.below(10);
+        let mut now = faults.unwrap_or_default();
+        if step == SCRUB {
+            // A chunk that is wrong on the disk, and twice in the copy, is rightly quarantined.
+            now = Faults { short_body: 0, wrong_body: 0, ..now };
+        }
+        machine.objects.set_faults(random.next(), now);
         machine.objects.set_away(faults.is_some() && random.once_in(5));
         change(&store, &mut drive, random.below(3), random);
-        let step = random.below(10);
         let mut outcomes = vec![maintain(&machine, &store, step)];
         if !random.once_in(3) {
             outcomes.extend([copy(&store).flush(), copy(&store).evict_all().map(drop)]);
