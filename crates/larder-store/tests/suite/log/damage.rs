@@ -111,7 +111,7 @@ fn store_of_another_version_is_refused() {
     drop(open(folder.path()));
     let path = folder.path().join("superblock");
     let mut bytes = fs::read(&path).expect("the file is read");
-    bytes[8] = 4;
+    bytes[8] = 5;
     let crc = crc32c::crc32c(&bytes[..124]);
     bytes[124..].copy_from_slice(&crc.to_le_bytes());
     fs::write(&path, bytes).expect("the file is written");
