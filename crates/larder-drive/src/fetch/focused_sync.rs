@@ -22,7 +22,8 @@ impl Fetch {
     pub fn slices_for(&self, request: &SliceRequest<'_>) -> Option<(SealedFile, Vec<ChunkId>)> {
         let shared = &*self.shared;
         let summary = Summary::from_bytes(request.summary)?;
-        let node = shared.catalog.node(request.of).ok()?;
+        // The server may never have had these contents, and an answer would confirm a guess of them.
+        let node = shared.catalog.node(request.of).ok().filter(|node| !node.draft && node.nlink > 0)?;
         let head = node.head()?;
         let file = Some(SealedFile::new(head)).filter(|file| file.id() == request.file_id)?;
         let mut slices = shared.slices_of(head).ok()?;

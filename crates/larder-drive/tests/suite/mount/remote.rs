@@ -10,9 +10,10 @@ use larder_drive::{
     Actor, Clock, Door, Drive, DriveParts, DriveSettings, Fetch, FilteredCatalog, Handle, Mount, Pinned,
     Placements, StartedRead,
 };
+use larder_policy::peers::Summary;
 use larder_policy::plan::Priority;
 use larder_policy::{TransferScope, TransferState};
-use larder_protocol::RulesRecord;
+use larder_protocol::{RulesRecord, SealedFile, SliceRequest};
 use larder_store::catalog::NewNode;
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
@@ -129,6 +130,23 @@ fn each_missing_chunk_is_looked_up_and_requested_once() {
     );
     let calls = device.server.chunks.calls();
     assert_eq!((calls.len(), &calls[0]), (1, &device.ids));
+}
+
+#[test]
+fn no_neighbour_learns_of_a_draft_or_a_deleted_file() {
+    let device = Device::new(2, LONG);
+    let summary = &Summary::new(2, [0; 16]).to_bytes();
+    let slices = |of: NodeId| {
+        let node = device.drive.catalog().node(of).expect("the file exists");
+        let file_id = SealedFile::new(node.head().expect("the node is a file")).id();
+        let request = SliceRequest { of, file_id, count: 2, summary };
+        device.drive.fetching().expect("it is a device").slices_for(&request).map(|(_, ids)| ids)
+    };
+    assert_eq!(slices(device.file), Some(device.ids.clone()));
+    let actor = Actor::new(Door::Mount, 0, 0, "");
+    let (draft, _open) = device.mount.create(&actor, (ROOT, name("new")), 0o644, RDWR).expect("it is made");
+    device.mount.unlink(&actor, ROOT, &name("file")).expect("the file is deleted");
+    assert_eq!([slices(draft.id), slices(device.file)], [None, None]);
 }
 
 #[test]
