@@ -42,7 +42,8 @@ pub use messages::{
 };
 pub use node::{WireEntry, WireHead, WireNode};
 pub use origin::{
-    FeedPage, FolderPage, Origin, Pushed, QuotaSpace, Refused, RemoteChange, RemoteProject, WaitOutcome,
+    ChunkCallback, FeedPage, FolderPage, Origin, Pushed, QuotaSpace, Refused, RemoteChange, RemoteProject,
+    WaitOutcome,
 };
 pub use peers::{
     PEERS_MAX, PEERS_MAX_BYTES, WireListener, WireNeighbourhood, WirePeer, WirePeers, file_mark, is_local,

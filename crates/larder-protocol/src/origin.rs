@@ -9,6 +9,9 @@ use larder_core::{
 };
 use std::time::Duration;
 
+/// Receives the index of each requested chunk and its body, or `None` if the source does not have it.
+pub type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<()>;
+
 /// A project as the server describes it.
 #[derive(Clone, Debug)]
 pub struct RemoteProject {
@@ -129,13 +132,7 @@ pub trait Origin: Send + Sync {
     ///
     /// # Errors
     /// Errors from `arrived`, which end the call.
-    fn chunks(
-        &self,
-        of: NodeId,
-        ids: &[ChunkId],
-        cancel: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()>;
+    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()>;
 
     /// Returns true if other devices in this network are known, so that [`Origin::slices`] may get any.
     /// Never waits.
@@ -148,11 +145,7 @@ pub trait Origin: Send + Sync {
     ///
     /// # Errors
     /// Errors from `arrived`, which end the call; `Unavailable` if it was cancelled.
-    fn slices(
-        &self,
-        _wanted: &WantedSlices<'_>,
-        _arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn slices(&self, _wanted: &WantedSlices<'_>, _arrived: ChunkCallback<'_>) -> Result<()> {
         Ok(())
     }
 
@@ -162,11 +155,7 @@ pub trait Origin: Send + Sync {
     ///
     /// # Errors
     /// Errors from `arrived`, which end the call; `NotFound` or `Unsupported` by earlier servers.
-    fn file_chunks(
-        &self,
-        _wanted: &[FileChunk],
-        _arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn file_chunks(&self, _wanted: &[FileChunk], _arrived: ChunkCallback<'_>) -> Result<()> {
         Err(Error::unsupported("the server sends chunks of one file in a request"))
     }
 

@@ -7,8 +7,8 @@ use larder_core::{
     Result,
 };
 use larder_protocol::{
-    Cancel, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteProject, RulesRecord,
-    SendingPause, WaitOutcome, WantedSlices,
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteProject,
+    RulesRecord, SendingPause, WaitOutcome, WantedSlices,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -101,24 +101,14 @@ impl Origin for CountedOrigin {
         self.count(Call::Find, |origin| origin.find(folder, name))
     }
 
-    fn chunks(
-        &self,
-        of: NodeId,
-        ids: &[ChunkId],
-        cancel: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
         let began = Instant::now();
         let result = self.origin.chunks(of, ids, cancel, arrived);
         self.record(Call::Chunks, began, result.is_err() && !cancel.is_cancelled());
         result
     }
 
-    fn file_chunks(
-        &self,
-        wanted: &[FileChunk],
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn file_chunks(&self, wanted: &[FileChunk], arrived: ChunkCallback<'_>) -> Result<()> {
         self.count(Call::Chunks, |origin| origin.file_chunks(wanted, arrived))
     }
 
@@ -126,11 +116,7 @@ impl Origin for CountedOrigin {
         self.origin.has_neighbours()
     }
 
-    fn slices(
-        &self,
-        wanted: &WantedSlices<'_>,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn slices(&self, wanted: &WantedSlices<'_>, arrived: ChunkCallback<'_>) -> Result<()> {
         self.origin.slices(wanted, arrived)
     }
 

@@ -18,7 +18,7 @@ use http::{HeaderValue, StatusCode, Uri, Version, header};
 use hyper_rustls::MaybeHttpsStream;
 use hyper_util::rt::TokioIo;
 use larder_core::{ChunkId, Error, NodeId, Result, Sealer};
-use larder_protocol::{ABSENT_CHUNK, CHUNK_MAX_BYTES, Cancel};
+use larder_protocol::{ABSENT_CHUNK, CHUNK_MAX_BYTES, Cancel, ChunkCallback};
 use parking_lot::Mutex;
 use std::io;
 use std::time::Duration;
@@ -44,9 +44,6 @@ const TEXT_MAX_BYTES: usize = 64 << 10;
 const BINARY: &str = "application/octet-stream";
 
 type Socket = BufReader<TokioIo<MaybeHttpsStream<TokioIo<TcpStream>>>>;
-
-/// Receives the index of each requested chunk and its body, or `None` if the server does not have it.
-pub(crate) type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<()>;
 
 /// Chunks of one file to fetch.
 #[derive(Clone, Copy)]

@@ -1,12 +1,11 @@
 //! Fetches chunks of many small files in one request. Source: crates/larder-protocol/PROTOCOL.md § Chunks.
 
-use crate::chunk_connection::ChunkCallback;
 use crate::connection::{ApiRequest, Purpose, ResponseStream};
 use crate::origin::HttpOrigin;
 use bytes::{Buf, BytesMut};
 use http::Method;
 use larder_core::Result;
-use larder_protocol::{ABSENT_CHUNK, CHUNK_MAX_BYTES, FETCHED_MAX, FileChunk};
+use larder_protocol::{ABSENT_CHUNK, CHUNK_MAX_BYTES, ChunkCallback, FETCHED_MAX, FileChunk};
 
 /// Media type of requests and chunks.
 const BINARY: &str = "application/octet-stream";

@@ -14,9 +14,10 @@ use larder_drive::Clock;
 use larder_messages::{DeviceOrders, DeviceReport};
 use larder_policy::NetworkMode;
 use larder_protocol::{
-    Cancel, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteChange, RemoteProject,
-    RulesRecord, SendingPause, WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry, WireFound,
-    WirePage, WireProject, WireRulesUpdate, WireSpace, cursor_of, cursor_text, name_of, number, text_of,
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteChange,
+    RemoteProject, RulesRecord, SendingPause, WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry,
+    WireFound, WirePage, WireProject, WireRulesUpdate, WireSpace, cursor_of, cursor_text, name_of, number,
+    text_of,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -156,13 +157,7 @@ impl Origin for HttpOrigin {
         found.entries.first().map(|entry| entry.node.read()).transpose()
     }
 
-    fn chunks(
-        &self,
-        of: NodeId,
-        ids: &[ChunkId],
-        cancel: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
         let path = self.path(&format!("/nodes/{of}/chunks"));
         let wanted = ChunkFetch { of, ids, cancel, slices: None, peer_limit: None };
         let Self { peers, connection: server, chunk_connections: connections, .. } = self;
@@ -173,22 +168,14 @@ impl Origin for HttpOrigin {
         self.peers.is_any_giving()
     }
 
-    fn slices(
-        &self,
-        slices: &WantedSlices<'_>,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn slices(&self, slices: &WantedSlices<'_>, arrived: ChunkCallback<'_>) -> Result<()> {
         let WantedSlices { of, missing: ids, cancel, .. } = *slices;
         let wanted = ChunkFetch { of, ids, cancel, slices: None, peer_limit: None };
         let Self { peers, connection: server, chunk_connections: connections, .. } = self;
         FocusedSync::new(PeerFetch { peers, server, connections, path: "", wanted }, slices).run(arrived)
     }
 
-    fn file_chunks(
-        &self,
-        wanted: &[FileChunk],
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn file_chunks(&self, wanted: &[FileChunk], arrived: ChunkCallback<'_>) -> Result<()> {
         self.chunks_of_files(wanted, arrived)
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, Result};
-use larder_protocol::Cancel;
+use larder_protocol::{Cancel, ChunkCallback};
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;
 use std::pin::pin;
@@ -80,12 +80,7 @@ impl ServedChunks {
     }
 
     /// Carries out a call of [`Origin::chunks`](larder_protocol::Origin::chunks).
-    pub(crate) fn send(
-        &self,
-        ids: &[ChunkId],
-        cancel: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    pub(crate) fn send(&self, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
         self.state.lock().calls.push(ids.to_vec());
         self.fault.lock().as_mut().map_or(Ok(()), |fault| fault())?;
         let is_cancelled = || {

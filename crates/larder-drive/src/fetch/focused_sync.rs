@@ -9,11 +9,10 @@
 use super::residency::{Survey, page_here};
 use super::scheduler::Call;
 use super::{Fetch, FetchState};
-use bytes::Bytes;
 use larder_core::{ChunkId, Head, PageWalk, Result};
 use larder_policy::peers::Summary;
 use larder_policy::plan::PlannerEvent;
-use larder_protocol::{FETCHED_MAX, SealedFile, SliceRequest, WantedSlices};
+use larder_protocol::{ChunkCallback, FETCHED_MAX, SealedFile, SliceRequest, WantedSlices};
 use std::collections::HashSet;
 
 impl Fetch {
@@ -38,7 +37,7 @@ impl FetchState {
     /// than [`FETCHED_MAX`] are better shared among several sources.
     pub(super) fn is_focused(&self, found: &Survey) -> bool {
         let fits = found.missing.len() <= FETCHED_MAX && found.total.chunks <= Summary::CHUNKS_MAX as u64;
-        fits && !found.are_pages && self.source.has_neighbours()
+        fits && !found.are_pages && self.source.neighbours().is_some()
     }
 
     /// Carries out such a call for the chunks `missing`.
@@ -46,14 +45,14 @@ impl FetchState {
         &self,
         call: &Call,
         missing: &[ChunkId],
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+        arrived: ChunkCallback<'_>,
     ) -> Result<()> {
         let node = self.catalog.node(call.of)?;
-        let Some(head) = node.head() else { return Ok(()) };
+        let Some((head, neighbours)) = node.head().zip(self.source.neighbours()) else { return Ok(()) };
         let all = &self.slices_of(head)?;
         let wanted =
             WantedSlices { of: call.of, head, all, missing, random: self.random, cancel: &call.cancel };
-        self.source.slices(&wanted, arrived)
+        neighbours.slices(&wanted, arrived)
     }
 
     /// Gives the requests that such a call has left open back to the planner.

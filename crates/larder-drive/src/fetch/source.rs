@@ -1,9 +1,8 @@
 //! Sources of missing chunks. They need not check what they receive, because `calls` verifies each chunk.
 //! The source of a device is in this file, and that of a server in `larder-team/src/holders/`.
 
-use bytes::Bytes;
 use larder_core::{ChunkId, DrivePath, Error, NodeId, Result};
-use larder_protocol::{Cancel, Origin, WantedSlices};
+use larder_protocol::{Cancel, ChunkCallback, Origin};
 use std::sync::Arc;
 
 /// A source of the chunks that a drive lacks: the server of a device, or for a server, the devices that hold
@@ -13,29 +12,11 @@ pub trait ChunkSource: Send + Sync {
     ///
     /// # Errors
     /// As [`Origin::chunks`].
-    fn chunks(
-        &self,
-        of: NodeId,
-        ids: &[ChunkId],
-        cancel: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()>;
+    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()>;
 
-    /// Returns true if [`ChunkSource::slices`] may get any. Never waits.
-    fn has_neighbours(&self) -> bool {
-        false
-    }
-
-    /// Fetches what neighbours have of a file, as [`Origin::slices`] does.
-    ///
-    /// # Errors
-    /// As [`Origin::slices`].
-    fn slices(
-        &self,
-        _wanted: &WantedSlices<'_>,
-        _arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
-        Ok(())
+    /// Returns what fetches slices from other devices in this network, if any are known. Never waits.
+    fn neighbours(&self) -> Option<&dyn Origin> {
+        None
     }
 
     /// Prepares for the next call, so that it is faster.
@@ -91,26 +72,12 @@ pub trait ChunkSource: Send + Sync {
 pub(super) struct ServerChunks(pub(super) Arc<dyn Origin>);
 
 impl ChunkSource for ServerChunks {
-    fn chunks(
-        &self,
-        of: NodeId,
-        ids: &[ChunkId],
-        cancel: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
         self.0.chunks(of, ids, cancel, arrived)
     }
 
-    fn has_neighbours(&self) -> bool {
-        self.0.has_neighbours()
-    }
-
-    fn slices(
-        &self,
-        wanted: &WantedSlices<'_>,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
-        self.0.slices(wanted, arrived)
+    fn neighbours(&self) -> Option<&dyn Origin> {
+        self.0.has_neighbours().then_some(&*self.0)
     }
 
     fn prepare(&self) {

@@ -3,10 +3,11 @@
 
 use super::list::Peers;
 use super::neighbour::Neighbour;
-use crate::chunk_connection::{ChunkCallback, ChunkConnections, ChunkFetch};
+use crate::chunk_connection::{ChunkConnections, ChunkFetch};
 use crate::connection::ApiClient;
 use larder_core::{ChunkId, Error, ErrorKind, Result};
 use larder_policy::peers::{PartEnd, SourcePart, WantedChunks};
+use larder_protocol::ChunkCallback;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

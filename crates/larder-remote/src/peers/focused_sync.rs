@@ -4,10 +4,10 @@
 
 use super::fetch::{FailedPart, PeerFetch};
 use super::neighbour::Neighbour;
-use crate::chunk_connection::{ChunkCallback, ChunkFetch};
+use crate::chunk_connection::ChunkFetch;
 use larder_core::{ChunkId, Result};
 use larder_policy::peers::{FocusRound, PartEnd, SourcePart, WantedChunks};
-use larder_protocol::{SealedFile, SliceAnswer, SliceRequest, WantedSlices};
+use larder_protocol::{ChunkCallback, SealedFile, SliceAnswer, SliceRequest, WantedSlices};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 

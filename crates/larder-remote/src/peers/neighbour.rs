@@ -1,7 +1,7 @@
 //! One peer: the connections to it, and the summary of what it has. A peer may send wrong bytes, be slow or
 //! be out of reach, so nothing that it sends is passed on before it is verified.
 
-use crate::chunk_connection::{ChunkCallback, ChunkConnections, ChunkFetch};
+use crate::chunk_connection::{ChunkConnections, ChunkFetch};
 use crate::connection::{ApiClient, ApiRequest};
 use crate::tls::TrustAnchor;
 use http::StatusCode;
@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Limited};
 use larder_core::{ChunkId, NodeId, Result, hex};
 use larder_policy::Retry;
 use larder_policy::peers::{SourceId, Summary};
-use larder_protocol::{Cancel, WirePeer, file_mark};
+use larder_protocol::{Cancel, ChunkCallback, WirePeer, file_mark};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -10,6 +10,7 @@ use larder_core::{ChunkId, Error, NodeId, ProjectNumber, Result};
 use larder_drive::Clock;
 use larder_policy::Tick;
 use larder_policy::peers::{PartEnd, SourceId, Sources, WantedChunks};
+use larder_protocol::ChunkCallback;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -56,7 +57,7 @@ impl Copies {
         &self,
         ids: &[ChunkId],
         is_over: &dyn Fn() -> bool,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+        arrived: ChunkCallback<'_>,
     ) -> Result<bool> {
         let caches = self.caches();
         let mut wanted = WantedChunks::without_server(ids.len());

@@ -6,7 +6,7 @@
 use super::patience::{LOOK, Patience};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result};
-use larder_protocol::{ChunkCall, ChunkReply, SendingPause};
+use larder_protocol::{ChunkCall, ChunkCallback, ChunkReply, SendingPause};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -146,7 +146,7 @@ impl Link {
         node: NodeId,
         ids: &[ChunkId],
         is_over: &dyn Fn() -> bool,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+        arrived: ChunkCallback<'_>,
     ) -> Result<()> {
         let call = self.begin(node, ids)?;
         let outcome = self.wait_for_all(&call, ids.len(), is_over, arrived);
@@ -185,7 +185,7 @@ impl Link {
         call: &SentCall,
         count: usize,
         is_over: &dyn Fn() -> bool,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+        arrived: ChunkCallback<'_>,
     ) -> Result<()> {
         let mut at = 0;
         let mut patience = Patience::new(self.received.load(Ordering::Relaxed));

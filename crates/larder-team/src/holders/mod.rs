@@ -165,9 +165,7 @@ impl Holders {
         project: ProjectNumber,
     ) -> Result<(HolderConnection, UnboundedReceiver<ChunkCall>)> {
         let device = device_of(by)?.to_owned();
-        // The queue stays short, because each call waits for its answer.
-        let (sender, calls) = unbounded_channel();
-        let link = Arc::new(Link::new(sender, by.address()));
+        let (link, calls) = link_to(by);
         let mut links = self.links.lock();
         let own = links.entry((project, device.clone())).or_default();
         if own.len() >= LINKS_MAX {
@@ -188,8 +186,7 @@ impl Holders {
         project: ProjectNumber,
     ) -> Result<(HolderConnection, UnboundedReceiver<ChunkCall>)> {
         let device = device_of(by)?.to_owned();
-        let (sender, calls) = unbounded_channel();
-        let link = Arc::new(Link::new(sender, by.address()));
+        let (link, calls) = link_to(by);
         let cache = Arc::new(CacheLink::new(project, &device, link.clone()));
         if !self.caches.add(&cache, LINKS_MAX) {
             return Err(too_many());
@@ -266,6 +263,13 @@ impl Holders {
         let pause = pause.filter(|_| !is_online);
         Ok(ListedHolder { id: device.to_owned(), name, user, is_online, pause, last_seen })
     }
+}
+
+/// Returns a new link to the device of a caller, and the queue of its calls.
+fn link_to(by: &Caller) -> (Arc<Link>, UnboundedReceiver<ChunkCall>) {
+    // The queue stays short, because each call waits for its answer.
+    let (sender, calls) = unbounded_channel();
+    (Arc::new(Link::new(sender, by.address())), calls)
 }
 
 fn too_many() -> Error {

@@ -9,7 +9,7 @@ use crate::records::{Token, Versioned};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, KeepHeld, NodeId, ProjectNumber, Result, Timestamp};
 use larder_drive::ChunkSource;
-use larder_protocol::{Cancel, SendingPause};
+use larder_protocol::{Cancel, ChunkCallback, SendingPause};
 use larder_store::HeldCache;
 use larder_store::catalog::{Catalog, HeldContent, Holder};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -92,7 +92,7 @@ impl HolderChunks {
         of: NodeId,
         ids: &[ChunkId],
         cancel: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
+        arrived: ChunkCallback<'_>,
     ) -> Result<()> {
         if self.has_ended.load(Ordering::Relaxed) {
             return Err(Error::unavailable("the server is shutting down"));
@@ -147,13 +147,7 @@ impl HolderChunks {
 }
 
 impl ChunkSource for HolderChunks {
-    fn chunks(
-        &self,
-        of: NodeId,
-        ids: &[ChunkId],
-        cancel: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
         let is_over = || cancel.is_cancelled() || self.has_ended.load(Ordering::Relaxed);
         let mut next = 0;
         let asked = self.chunks_of_holders(of, ids, cancel, &mut |at, body| {

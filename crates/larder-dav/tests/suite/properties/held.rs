@@ -3,13 +3,12 @@
 use super::{ask, server};
 use crate::shared::share;
 use crate::support::{Server, noise};
-use bytes::Bytes;
 use larder_core::{
     ChunkId, Error, Extent, Head, KeepHeld, Manifest, Name, NodeContent, NodeId, NodeKind, Result, Role,
 };
 use larder_dav::{DavService, DavSettings};
 use larder_drive::ChunkSource;
-use larder_protocol::Cancel;
+use larder_protocol::{Cancel, ChunkCallback};
 use larder_store::catalog::{HeldContent, Holder, NewNode};
 use larder_store::faulty::Faults;
 use larder_store::{Durability, Op};
@@ -22,13 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 struct Paused(AtomicBool);
 
 impl ChunkSource for Paused {
-    fn chunks(
-        &self,
-        _: NodeId,
-        _: &[ChunkId],
-        _: &Cancel,
-        _: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn chunks(&self, _: NodeId, _: &[ChunkId], _: &Cancel, _: ChunkCallback<'_>) -> Result<()> {
         self.0.store(true, Ordering::Relaxed);
         Err(Error::unavailable("the device sends nothing"))
     }

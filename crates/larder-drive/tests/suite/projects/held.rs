@@ -1,10 +1,9 @@
 //! Contents that devices hold, in the drive of a server.
 
 use super::{ROOT, SECOND, Server, name, read};
-use bytes::Bytes;
 use larder_core::{ChunkId, Error, Head, KeepHeld, NodeId, ProjectNumber, Result, Stop, Timestamp};
 use larder_drive::{ChunkSource, CommitEvent, CopyDepth, WriteTarget};
-use larder_protocol::Cancel;
+use larder_protocol::{Cancel, ChunkCallback};
 use larder_store::catalog::{HeldContent, Holder, RawTable};
 use larder_store::{Durability, Op, ProjectStore};
 use larder_testkit::{Random, million};
@@ -16,13 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 struct Away;
 
 impl ChunkSource for Away {
-    fn chunks(
-        &self,
-        _: NodeId,
-        _: &[ChunkId],
-        _: &Cancel,
-        _: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn chunks(&self, _: NodeId, _: &[ChunkId], _: &Cancel, _: ChunkCallback<'_>) -> Result<()> {
         Err(Error::unavailable("no device is there"))
     }
 

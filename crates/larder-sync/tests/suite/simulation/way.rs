@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, Head, Name, NodeId, NodeWithXattrs, Result};
 use larder_protocol::{
-    Cancel, FeedPage, FolderPage, Origin, Pushed, Refused, RemoteProject, RulesRecord, WaitOutcome,
+    Cancel, ChunkCallback, FeedPage, FolderPage, Origin, Pushed, Refused, RemoteProject, RulesRecord,
+    WaitOutcome,
 };
 use larder_store::Catalog;
 use larder_store::catalog::{Cursor, OutboxEntry, OutboxStep};
@@ -154,13 +155,7 @@ impl Origin for Way {
         self.call(|| self.server.find(folder, name))
     }
 
-    fn chunks(
-        &self,
-        _: NodeId,
-        ids: &[ChunkId],
-        _: &Cancel,
-        arrived: &mut dyn FnMut(usize, Option<Bytes>) -> Result<()>,
-    ) -> Result<()> {
+    fn chunks(&self, _: NodeId, ids: &[ChunkId], _: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
         let fault = self.fault();
         for (place, id) in ids.iter().enumerate() {
             let body = self.bodies.get(id);
