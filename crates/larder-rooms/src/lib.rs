@@ -3,7 +3,8 @@
 //!
 //! - [`Rooms`] opens rooms, and finds their participants. A [`Participant`] can do all the rest.
 //! - `room` has the people and transfers of one room, and `outbox` the messages that wait for a socket.
-//! - `offer` and `media` check what is offered. `transfer` has the states and their timeouts.
+//! - `offer` and `media` check what is offered, and `lists` bounds the memory for its lists of files.
+//! - `transfer` has the states and their timeouts.
 //! - `relay` has the pieces on their way. `content` takes them in, and gives them out.
 //!
 //! Each room has one lock, which is never held while anything waits. See `docs/design/rooms.md` and
@@ -12,6 +13,7 @@
 #![warn(unreachable_pub)]
 
 mod content;
+mod lists;
 mod media;
 mod offer;
 mod outbox;
@@ -29,6 +31,7 @@ use larder_core::{Error, ErrorKind, Result, Timestamp, hex};
 use larder_gate::AccountCheck;
 use larder_messages::{JoinedRoom, NewRoom, OpenedRoom, RoomJoin};
 use larder_policy::{Rate, Tick};
+use lists::ListMemory;
 use parking_lot::Mutex;
 use room::Room;
 use std::collections::HashMap;
@@ -114,6 +117,8 @@ struct RoomHost {
     parts: RoomParts,
     /// For each room, the users who send there, once for each transfer. No other lock is taken under it.
     senders: Mutex<HashMap<String, Vec<String>>>,
+    /// No other lock is taken under it.
+    lists: Mutex<ListMemory>,
 }
 
 impl RoomHost {
@@ -127,7 +132,8 @@ impl RoomHost {
 impl Rooms {
     /// Creates a server's rooms, of which none is open.
     pub fn new(parts: RoomParts) -> Self {
-        Self { host: Arc::new(RoomHost { parts, senders: Mutex::default() }), rooms: Mutex::default() }
+        let host = RoomHost { parts, senders: Mutex::default(), lists: Mutex::default() };
+        Self { host: Arc::new(host), rooms: Mutex::default() }
     }
 
     /// Opens a room, or gives the same one of the same user another day.

@@ -4,7 +4,7 @@
 
 use crate::outbox::{Outbox, text_of};
 use crate::transfer::{Presence, Transfer};
-use crate::{Now, RoomHost, RoomUser, not_joined, offer, too_many};
+use crate::{Now, RoomHost, RoomUser, lists, not_joined, offer, too_many};
 use larder_core::{Error, Result, Timestamp};
 use larder_gate::AccountCheck;
 use larder_messages::{OpenedRoom, RoomEntry, RoomMessage, RoomParticipant, time};
@@ -23,8 +23,6 @@ const PEOPLE_MAX: usize = 20;
 const SOCKETS_MAX: usize = 4;
 /// The most offers and transfers that a room knows. The oldest one that has ended gives way.
 const ENTRIES_MAX: usize = 100;
-/// The most memory for their lists of files: 100,000 paths of 190 bytes.
-const LISTS_MAX_BYTES: usize = 24 << 20;
 /// The most letters in the name of a participant.
 const NAME_MAX_LETTERS: usize = 64;
 
@@ -251,7 +249,7 @@ impl Room {
     /// Adds a transfer, and returns its index. The indexes of others may change.
     ///
     /// # Errors
-    /// `RateLimited` if too many have not ended.
+    /// `RateLimited` if too many have not ended, or if there is no memory for its list of files.
     pub(crate) fn add(&mut self, new: Transfer) -> Result<usize> {
         let is_spare = |transfer: &Transfer| transfer.has_ended() && !transfer.relay.has_readers();
         if !fits(self.transfers.iter().filter(|transfer| !is_spare(transfer)), &new) {
@@ -262,6 +260,13 @@ impl Room {
             && let Some(oldest) = self.transfers.iter().position(is_spare)
         {
             self.transfers.remove(oldest);
+        }
+        while !self.host.lists.lock().add(&self.creator.name, &new) {
+            let spare = self.transfers.iter().position(|old| is_spare(old) && old.list_bytes > 0);
+            self.transfers.remove(spare.ok_or_else(|| {
+                let error = too_many("the offers of other rooms have too many files".to_owned());
+                error.advise("end a room, or send an archive")
+            })?);
         }
         self.transfers.push(new);
         Ok(self.transfers.len() - 1)
@@ -374,5 +379,5 @@ fn fits<'a>(others: impl Iterator<Item = &'a Transfer>, new: &'a Transfer) -> bo
     let count = lists.len();
     lists.sort_unstable();
     lists.dedup();
-    count <= ENTRIES_MAX && lists.iter().map(|(_, bytes)| bytes).sum::<usize>() <= LISTS_MAX_BYTES
+    count <= ENTRIES_MAX && lists.iter().map(|(_, bytes)| bytes).sum::<usize>() <= lists::ROOM_MAX_BYTES
 }

@@ -153,6 +153,35 @@ fn a_room_holds_a_bounded_number_of_everything() {
 }
 
 #[test]
+fn lists_of_files_are_bounded_across_rooms() {
+    let server = Server::with(RoomLimits::default());
+    let path = ["a".repeat(255).as_str(); 15].join("/");
+    let long = folder(&vec![(path.as_str(), 0); 6400]);
+    let guest_of = |room: &str, creator: &str| {
+        server.open(room, user(creator)).expect("the room opens");
+        server.join(room, None, None)
+    };
+    let first = guest_of("1", "ben");
+    let id = first.offer(long.clone());
+    guest_of("2", "ben").offer(long.clone());
+    let third = guest_of("3", "ben");
+    assert_eq!(kind(third.acts.offer(long.clone(), None)), RateLimited, "the share of one user");
+    for (room, creator) in ["cleo", "dora", "emil"].repeat(2).into_iter().enumerate() {
+        guest_of(&format!("other-{room}"), creator).offer(long.clone());
+    }
+    let last = server.join(ROOM, None, None);
+    assert_eq!(kind(last.acts.offer(long.clone(), None)), RateLimited, "that of the server");
+    last.offer(offer_of(5));
+    server.join("1", None, None).accept(&id);
+
+    let downloaded = first.acts.files(&id).expect("the offer exists");
+    server.rooms.end("1");
+    assert_eq!(kind(last.acts.offer(long.clone(), None)), RateLimited, "the list is still in use");
+    drop(downloaded);
+    last.offer(long);
+}
+
+#[test]
 fn a_participant_who_has_left_gives_way_to_a_new_one() {
     let server = Server::with(RoomLimits::default());
     let mut all: Vec<_> = (0..20).map(|_| server.join(ROOM, None, None)).collect();
