@@ -223,9 +223,11 @@ impl Rest {
         let (endpoint, call) = self.call(head, caller)?;
         let lane = match &call.caller {
             Some(caller) => self.0.api.lane(caller),
-            None => {
-                self.0.api.gate().lane(access::participant(&call).as_ref().map_or("", |own| own.account().0))
-            }
+            None => self
+                .0
+                .api
+                .gate()
+                .lane(&access::participant(&call).map(|own| own.lane_name()).unwrap_or_default()),
         };
         // First of all, so that no stranger can make the server read a body.
         let authorize = move || admit(endpoint, &call).map(|()| call);

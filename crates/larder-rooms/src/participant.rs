@@ -23,7 +23,8 @@ pub struct Participant {
     pub(crate) room: Arc<Mutex<Room>>,
     pub(crate) id: String,
     account: RoomUser,
-    is_guest: bool,
+    /// The user who has opened the room, if this is a guest.
+    guest_of: Option<String>,
 }
 
 /// The messages for one socket. Its participant is online until it is dropped.
@@ -55,18 +56,25 @@ impl Participant {
         let person = locked.people.iter().find(|person| is_meant(person))?;
         let of_guests = RoomUser { name: format!("room {}", locked.id), ..locked.creator.clone() };
         let account = person.user.clone().unwrap_or(of_guests);
-        Some(Self { room: room.clone(), id: person.id.clone(), account, is_guest: person.user.is_none() })
+        let guest_of = person.user.is_none().then(|| locked.creator.name.clone());
+        Some(Self { room: room.clone(), id: person.id.clone(), account, guest_of })
     }
 
     /// Returns the user who has joined; `None` for a guest.
     pub fn user(&self) -> Option<&str> {
-        (!self.is_guest).then_some(&self.account.name)
+        self.guest_of.is_none().then_some(&self.account.name)
     }
 
     /// Returns the account whose limits apply, and the check of its access. The guests of a room share one,
     /// which depends on the creator.
     pub fn account(&self) -> (&str, &AccountCheck) {
         (&self.account.name, &self.account.check)
+    }
+
+    /// Returns the name of the lane in which its requests get threads and memory. The guests in all rooms of
+    /// a user share one: with a lane for each room, those of four rooms could fill the gate.
+    pub fn lane_name(&self) -> String {
+        self.guest_of.as_ref().map_or_else(|| self.account.name.clone(), |user| format!("guests of {user}"))
     }
 
     /// Returns the room as this participant sees it.

@@ -182,6 +182,17 @@ fn lists_of_files_are_bounded_across_rooms() {
 }
 
 #[test]
+fn the_guests_of_one_user_share_a_lane() {
+    let (server, anna, ben) = Server::with_two(RoomLimits::default());
+    let [second, other] = [("second", "anna"), ("other", "dora")].map(|(room, creator)| {
+        server.open(room, user(creator)).expect("the room opens");
+        server.join(room, None, None)
+    });
+    let lanes = [anna, ben, second, other].map(|person| person.acts.lane_name());
+    assert_eq!(lanes, ["anna", "guests of anna", "guests of anna", "guests of dora"]);
+}
+
+#[test]
 fn a_participant_who_has_left_gives_way_to_a_new_one() {
     let server = Server::with(RoomLimits::default());
     let mut all: Vec<_> = (0..20).map(|_| server.join(ROOM, None, None)).collect();
