@@ -84,7 +84,8 @@ fn zipped(
     let content_at = archive.content_before(range.start).min(sums.lock().bytes);
     let content = receiver.read(id, content_at..archive.content_before(range.end))?;
     let (sender, bytes) = mpsc::channel(1);
-    tokio::spawn(ArchiveWriter { content, content_at, sums, range }.run(archive, sender));
+    let first = archive.first_records(range.start, content_at);
+    tokio::spawn(ArchiveWriter { content, content_at, sums, range, first }.run(archive, sender));
     Ok(Source::Archive(bytes))
 }
 

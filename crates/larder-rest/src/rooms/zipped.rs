@@ -3,6 +3,9 @@
 //!
 //! Its checksums need all bytes in order. So a range that begins behind what has passed so far, as after a
 //! restart of the server, first reads the bytes before it.
+//!
+//! To go through 100,000 records takes a tenth of a second. So a job of the gate finds those that a range
+//! needs, and the task that sends them makes no others.
 
 use bytes::Bytes;
 use crc32fast::Hasher;
@@ -25,6 +28,35 @@ pub(super) struct Archive {
     directory: Range<u64>,
 }
 
+/// The place of a file in an archive.
+#[derive(Clone, Copy, Default)]
+struct FilePlace {
+    index: usize,
+    /// The position of its entry.
+    start: u64,
+    /// The bytes of content before it.
+    content_bytes: u64,
+}
+
+/// The first records that a range needs.
+pub(super) struct FirstRecords {
+    /// The file of the first entry.
+    entry: FilePlace,
+    /// The file of the first record in the directory.
+    listed: FilePlace,
+    /// The position of that record.
+    listed_at: u64,
+}
+
+impl FilePlace {
+    /// Moves on from `entry` to the next file.
+    fn pass(&mut self, entry: &ZipEntry) {
+        self.index += 1;
+        self.start = entry.end();
+        self.content_bytes += entry.size_bytes;
+    }
+}
+
 impl Archive {
     pub(super) fn new(files: Arc<Vec<RoomFile>>) -> Self {
         let mut archive = Self { files, directory: 0..0 };
@@ -45,9 +77,34 @@ impl Archive {
         before.map(|entry| position.saturating_sub(entry.content_start()).min(entry.size_bytes)).sum()
     }
 
+    /// Returns the first records for a range from `position` on, whose content is read from `content_at` on.
+    pub(super) fn first_records(&self, position: u64, content_at: u64) -> FirstRecords {
+        let [entry, listed] = [FilePlace::default(); 2];
+        let mut first = FirstRecords { entry, listed, listed_at: self.directory.start };
+        for entry in self.entries() {
+            if entry.end() > position || first.entry.content_bytes + entry.size_bytes > content_at {
+                break;
+            }
+            first.entry.pass(&entry);
+        }
+        for entry in self.entries() {
+            let end = first.listed_at + entry.listing().len() as u64;
+            if end > position {
+                break;
+            }
+            first.listed.pass(&entry);
+            first.listed_at = end;
+        }
+        first
+    }
+
     /// Returns the entries, without their checksums.
     fn entries(&self) -> impl Iterator<Item = ZipEntry> + Send {
-        self.files.iter().scan(0, |start, file| {
+        self.entries_from(FilePlace::default())
+    }
+
+    fn entries_from(&self, first: FilePlace) -> impl Iterator<Item = ZipEntry> + Send {
+        self.files[first.index..].iter().scan(first.start, |start, file| {
             let entry = ZipEntry {
                 // A backslash would lead elsewhere on Windows.
                 path: file.path.replace('\\', "%5C").into(),
@@ -71,6 +128,7 @@ pub(super) struct ArchiveWriter {
     pub(super) content_at: u64,
     pub(super) sums: Arc<Mutex<Checksums>>,
     pub(super) range: Range<u64>,
+    pub(super) first: FirstRecords,
 }
 
 /// Passes on those bytes of an archive that are in a range.
@@ -85,7 +143,8 @@ struct Output<'a> {
 impl ArchiveWriter {
     /// Sends the bytes of the range, or up to an error, or until the receiver is dropped.
     pub(super) async fn run(mut self, archive: Archive, sender: mpsc::Sender<Result<Bytes>>) {
-        let mut output = Output { sender: &sender, range: self.range.clone(), at: 0, joined: Vec::new() };
+        let at = self.first.entry.start;
+        let mut output = Output { sender: &sender, range: self.range.clone(), at, joined: Vec::new() };
         tokio::select! {
             () = sender.closed() => {}
             written = self.write(&archive, &mut output) => {
@@ -98,8 +157,9 @@ impl ArchiveWriter {
 
     async fn write(&mut self, archive: &Archive, output: &mut Output<'_>) -> Result<()> {
         let mut unused = Bytes::new();
-        let mut file_end = 0;
-        for (index, mut entry) in archive.entries().enumerate() {
+        let first = self.first.entry;
+        let mut file_end = first.content_bytes;
+        for (mut entry, index) in archive.entries_from(first).zip(first.index..) {
             output.add(entry.header().into()).await;
             file_end += entry.size_bytes;
             output.at += entry.size_bytes - file_end.saturating_sub(self.content_at).min(entry.size_bytes);
@@ -121,7 +181,12 @@ impl ArchiveWriter {
             entry.crc = self.sums.lock().of_files.get(index).copied();
             output.add(entry.trailer().into()).await;
         }
-        for (index, mut entry) in archive.entries().enumerate() {
+        let FirstRecords { listed, listed_at, .. } = self.first;
+        output.at = listed_at;
+        for (mut entry, index) in archive.entries_from(listed).zip(listed.index..) {
+            if output.at >= output.range.end {
+                break;
+            }
             entry.crc = self.sums.lock().of_files.get(index).copied();
             output.add(entry.listing().into()).await;
         }
@@ -145,7 +210,7 @@ fn add_to_sum(sums: &mut Checksums, file: usize, at: u64, bytes: &[u8]) {
 
 impl Output<'_> {
     async fn add(&mut self, bytes: Bytes) {
-        // Records before the range wait for nothing, and may be many.
+        // Records before the range wait for nothing, and are many while the checksums catch up.
         tokio::task::coop::consume_budget().await;
         let [from, to] = [self.range.start, self.range.end]
             .map(|edge| edge.saturating_sub(self.at).min(bytes.len() as u64) as usize);
@@ -170,5 +235,30 @@ impl Output<'_> {
     async fn send(&self, bytes: Bytes) {
         // `run` notices a receiver that is gone.
         let _ = self.sender.send(Ok(bytes)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_begins_with_the_records_that_it_needs() {
+        let file = |number: u64| RoomFile { path: format!("{number:03}"), size: 5, ..RoomFile::default() };
+        let archive = Archive::new(Arc::new((0..100).map(file).collect()));
+        let Range { start, end } = archive.directory;
+        let first = |position, content_at| {
+            let FirstRecords { entry, listed, .. } = archive.first_records(position, content_at);
+            [entry.index, listed.index]
+        };
+        assert_eq!(
+            [first(0, 0), first(start / 2 - 1, 250), first(start / 2, 250)],
+            [[0, 0], [49, 0], [50, 0]]
+        );
+        assert_eq!(
+            [first(start, 500), first(end - 1, 500), first(end, 500)],
+            [[100, 0], [100, 99], [100, 100]]
+        );
+        assert_eq!(first(end, 12), [2, 100], "the checksums need the content from there on");
     }
 }

@@ -57,6 +57,11 @@ fn a_folder_of_a_project_arrives_as_an_archive() {
     let [end, first, middle] = ranges.map(|range| ben.send(&line, &[("Range", &range)], b"").body);
     let whole = ben.send(&line, &[], b"").body;
     assert!([first, middle, end].concat() == whole);
+    // These begin and end in all kinds of records.
+    for start in (0..200).chain(whole.len() - 600..whole.len() - 40).step_by(23) {
+        let part = ben.send(&line, &[("Range", &format!("bytes={start}-{}", start + 39))], b"").body;
+        assert_eq!(part, whole[start..start + 40], "from {start}");
+    }
     std::fs::write(place.path("trip.zip"), whole).expect("the archive is written");
     let [archive, out] = ["trip.zip", "out"].map(|name| place.path(name).to_string_lossy().into_owned());
     process::ok("unzip", &["-q", &archive, "-d", &out], 60);
