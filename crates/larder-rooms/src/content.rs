@@ -163,6 +163,29 @@ impl Content {
         Ok(None)
     }
 
+    /// Returns the hash that the content must have, once all of it was read. It waits for that of a sender who
+    /// signs. Returns `None` if no hash was named, and none will be.
+    ///
+    /// # Errors
+    /// `Conflict` or `NotFound` if the transfer has gone wrong, or the sender does not name the hash in time.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub async fn hash(&self) -> Result<Option<String>> {
+        loop {
+            let mut updates = {
+                let room = self.receiver.room.lock();
+                let transfer = &room.transfers[room.find(&self.receiver.id, &self.transfer_id)?];
+                if !transfer.awaits_hash(room.now().tick)? {
+                    return Ok(transfer.entry.file_hash.clone());
+                }
+                transfer.updates.subscribe()
+            };
+            // The next round notices a transfer that is gone.
+            let _ = updates.changed().await;
+        }
+    }
+
     fn step(&mut self) -> Result<Step> {
         let room = &mut *self.receiver.room.lock();
         let index = room.find(&self.receiver.id, &self.transfer_id)?;

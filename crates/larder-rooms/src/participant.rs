@@ -211,12 +211,12 @@ impl Participant {
         let transfer = &mut room.transfers[index];
         transfer.must_be_alive()?;
         let entry = &mut transfer.entry;
+        entry.verifies |= accept.verifies;
         if !entry.accepted {
             entry.accepted = true;
             entry.accept_sealed = accept.sealed;
             entry.sealed = accept.sealed && entry.offer_sealed;
             entry.accept_signature = signature;
-            entry.verifies = accept.verifies;
             entry.direct = is_direct && !entry.sealed;
             let RoomTransfer { room_id, transfer_id, .. } = &*entry;
             entry.content_url = Some(format!("/api/rooms/{room_id}/file-transfer/{transfer_id}/content"));

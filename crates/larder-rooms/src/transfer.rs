@@ -12,6 +12,7 @@ use larder_policy::transfer::TransferInput;
 use larder_policy::{FileTransfer, Tick, TransferMeter, TransferSource, TransferState};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A transfer is paused once its receiver is gone for this time.
 const RECEIVER_GONE: Duration = Duration::from_secs(5);
@@ -38,6 +39,8 @@ pub(crate) struct Transfer {
     pub(crate) news: Option<News>,
     /// True if a timeout has ended it, and not a person. The same offer then begins it again.
     pub(crate) has_lapsed: bool,
+    /// Wakes those who wait for its hash: after each update, and when it is dropped.
+    pub(crate) updates: watch::Sender<()>,
     state: FileTransfer,
     meter: TransferMeter,
     is_rejected: bool,
@@ -99,6 +102,7 @@ impl Transfer {
             relay: Relay::default(),
             news: Some(News::Offer),
             has_lapsed: false,
+            updates: watch::Sender::new(()),
             meter: TransferMeter::new(now, 0),
             is_rejected: false,
             is_receiver_away: false,
@@ -176,6 +180,23 @@ impl Transfer {
 
     fn is_sender_away(&self) -> bool {
         self.sender_left_at.is_some() && self.stored.is_none() && !self.has_ended()
+    }
+
+    /// Returns true if the hash of the content has still to come. Larder's own senders, which sign, name it
+    /// after the offer. Others may name none, and the server verifies what it reads itself.
+    ///
+    /// # Errors
+    /// `Conflict` if the transfer has gone wrong, or the hash will not come any more.
+    pub(crate) fn awaits_hash(&self, now: Tick) -> Result<bool> {
+        self.must_be_alive()?;
+        if self.entry.file_hash.is_some() || self.entry.signature.is_none() || self.stored.is_some() {
+            return Ok(false);
+        }
+        let has_left = self.sender_left_at.is_some_and(|at| now.since(at) >= SENDER_GONE);
+        if has_left || now.since(self.since) >= EXPIRY {
+            return Err(Error::conflict("the sender has not named the hash of the content"));
+        }
+        Ok(true)
     }
 
     /// Notes activity.
@@ -277,6 +298,8 @@ impl Transfer {
 
     /// Follows the presence of both ends and the time. Returns the pieces to request from the sender.
     pub(crate) fn update(&mut self, present: Presence, now: Now) -> Vec<u64> {
+        // It fails if none waits.
+        let _ = self.updates.send(());
         self.follow_sender(present.sender || self.entry.stays, now.tick);
         self.follow_receiver(present.receiver, now.tick);
         self.follow_time(now.tick);

@@ -332,7 +332,7 @@ impl Sender<'_> {
         }
         let receipt = transfer.verified_signature.as_deref();
         let is_genuine = self.room.keys.is_signed(&transfer.offer_id, Statement::Receipt, receipt);
-        transfer.verified && (is_genuine || !self.is_accept_signed(transfer))
+        transfer.verified && (is_genuine || !transfer.accept_sealed || !self.is_accept_signed(transfer))
     }
 
     /// Returns true for a transfer that has begun, and not ended.

@@ -1,7 +1,8 @@
 //! Receives a transfer into a folder of a project. The server reads the content in place of the receiver, who
 //! may leave meanwhile.
 //!
-//! Each file appears whole, and replaces nothing: a name that is taken gets a number.
+//! Each file appears whole, and replaces nothing: a name that is taken gets a number. The last file appears
+//! only after the content was compared with the hash of its sender.
 
 use super::refused;
 use super::stored::{ProjectUser, path_of};
@@ -12,7 +13,7 @@ use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, ProjectNumber, Resu
 use larder_drive::{Actor, Drive, FileUpload, WriteTarget};
 use larder_gate::Lane;
 use larder_messages::{RoomAccept, RoomFile, RoomReport, RoomTransfer};
-use larder_rooms::{Content, Participant};
+use larder_rooms::Content;
 use larder_team::{ProjectAction, Team};
 use std::sync::Arc;
 
@@ -29,7 +30,6 @@ struct FileWriter {
     project: ProjectNumber,
     drive: Arc<Drive>,
     actor: Actor,
-    receiver: Participant,
     transfer: RoomTransfer,
     /// The folder that the receiver chose.
     place: DrivePath,
@@ -42,6 +42,8 @@ struct FileWriter {
     /// Content that is not written yet.
     unwritten: Bytes,
     hasher: blake3::Hasher,
+    /// The hash that the sender has named, once all content was read.
+    expected: Option<String>,
 }
 
 impl ProjectUser<'_> {
@@ -65,7 +67,9 @@ impl ProjectUser<'_> {
         }
         let receiver = self.participant;
         entered.drive.quota().check_room(receiver.transfer(id)?.file_size)?;
-        let transfer = receiver.accept(id, accept).map_err(refused)?;
+        // A browser computes the hash only for a receiver who verifies, and a shell waits only for that one.
+        let accept = RoomAccept { verifies: true, ..accept.clone() };
+        let transfer = receiver.accept(id, &accept).map_err(refused)?;
         let Some(content) = receiver.read_alone(&transfer.transfer_id).map_err(refused)? else {
             return Ok(transfer);
         };
@@ -81,7 +85,6 @@ impl ProjectUser<'_> {
             actor: Actor { op_id: None, ..actor(&entered, self.by) },
             upload: entered.drive.upload(),
             drive: entered.drive,
-            receiver: receiver.clone(),
             transfer: transfer.clone(),
             place,
             top: None,
@@ -89,6 +92,7 @@ impl ProjectUser<'_> {
             done: 0,
             unwritten: Bytes::new(),
             hasher: blake3::Hasher::new(),
+            expected: None,
         });
         let id = transfer.transfer_id.clone();
         tokio::spawn(async move {
@@ -109,6 +113,9 @@ async fn save(mut writer: Box<FileWriter>, mut content: Content, lane: Lane) -> 
                 && let Some(bytes) = content.next().await?
             {
                 batch.extend_from_slice(&bytes);
+            }
+            if writer.hasher.count() + batch.len() as u64 == writer.transfer.file_size {
+                writer.expected = content.hash().await?;
             }
             writer.unwritten = batch.into();
         }
@@ -136,17 +143,15 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Compares the content with the hash of its sender, if both are there.
+    /// Compares the content with the hash of its sender, once all of it is written.
     fn check_hash(&self) -> Result<()> {
-        if self.hasher.count() < self.transfer.file_size {
+        let is_whole = self.hasher.count() == self.transfer.file_size;
+        let Some(expected) = self.expected.as_ref().filter(|_| is_whole) else { return Ok(()) };
+        if expected.eq_ignore_ascii_case(&self.hasher.finalize().to_hex()) {
             return Ok(());
         }
-        let hash = self.receiver.transfer(&self.transfer.transfer_id)?.file_hash;
-        let hash = hash.and_then(|hash| blake3::Hash::from_hex(hash).ok());
-        if hash.is_some_and(|hash| hash != self.hasher.finalize()) {
-            return Err(Error::corrupt("the content does not have the hash that its sender has named"));
-        }
-        Ok(())
+        let saved = if self.done > 0 { "; the files that were saved may be damaged" } else { "" };
+        Err(Error::corrupt(format!("the content does not have the hash that its sender has named{saved}")))
     }
 
     fn publish(&mut self, file: &RoomFile) -> Result<()> {

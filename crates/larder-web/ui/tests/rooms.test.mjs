@@ -283,6 +283,16 @@ test("a shell sends to a browser, and a browser to a shell", async (t) => {
   assert.equal(await guest.getByRole("alert").count(), 0);
   assert.deepEqual(await ended, [0, null]);
 
+  const second = spawn(program, ["send", film], { env: device.env });
+  t.after(() => second.kill());
+  const secondEnded = once(second, "exit");
+  const saver = await member();
+  await saver.goto((await firstLines(second, /#[a-z-]+\s/)).match(/http\S+#[a-z-]+/)[0]);
+  await button(saver, "Save to a project …").click();
+  await button(saver, "Save here").click();
+  await shows(saver, "Saved in “home”");
+  assert.deepEqual(await secondEnded, [0, null]);
+
   const sender = await member();
   const own = await offer(sender, trip, "Send a folder");
   await run(program, ["receive", own, device.folder], { env: device.env });

@@ -116,6 +116,31 @@ fn files_arrive_in_a_project_and_replace_nothing() {
 }
 
 #[test]
+fn a_saved_file_waits_for_the_hash_of_a_sender_who_signs() {
+    let place = Place::new();
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    let right = blake3::hash(b"hello").to_hex().to_string();
+    for (name, hash, end, status) in [
+        ("a", "00".repeat(32), "error", 404),
+        ("b", "no hash".into(), "error", 404),
+        ("c", right, "verified", 200),
+    ] {
+        let offer = ben.post("offer", json!({ "filename": name, "file_size": 5, "signature": "of ben" }));
+        let id = accept(&mut anna, &offer, json!({ "project": "home" }));
+        ben.serve(b"hello");
+        assert_eq!(once_set(&mut ben, &id, "verifies"), true, "a browser would compute no hash");
+        once_set(&mut ben, &id, "completed_at");
+        ben.post("offer", json!({ "transfer_id": offer["transfer_id"], "file_hash": hash }));
+        once_set(&mut ben, &id, end);
+        let saved = server.client().send("GET", &format!("/dav/home/{name}"), &[], b"");
+        assert_eq!(saved.expect("the server answers").status, status, "{name}");
+    }
+    server.stop();
+    place.assert_no_panic();
+}
+
+#[test]
 fn only_editors_bring_a_project_into_a_room() {
     let place = Place::new();
     let server = place.start();
