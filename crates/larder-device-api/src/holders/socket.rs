@@ -147,15 +147,18 @@ fn invalid_message(error: Error) -> End {
     End::Close(CloseCode::Invalid)
 }
 
-/// Updates the transfers that wait for a device that `holds` contents: it has come or left, or was paused or
-/// resumed.
+/// Updates the transfers that wait for a device, which `holds` contents or shares its cache: it has come or
+/// left, or was paused or resumed.
 fn update_transfers(service: &Service, device: &str, holds: bool) {
-    if !holds {
-        return;
-    }
     let team = service.team().clone();
+    let drive = service.drive.clone();
     let project = service.number;
     let device = device.to_owned();
-    // After an error, they are updated when they are next read.
-    service.lane.spawn_detached(move || drop(team.transfers().note_holder(project, &device)));
+    // After an error, they are updated when they are next read, or get a report.
+    service.lane.spawn_detached(move || {
+        if holds {
+            drop(team.transfers().note_holder(project, &device));
+        }
+        drop(team.transfers().note_caches(project, &drive));
+    });
 }

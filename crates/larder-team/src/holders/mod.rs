@@ -93,13 +93,16 @@ impl HolderConnection {
         self.link.receive(reply, slot)
     }
 
-    /// Sets the state of the device. Returns true if a pause has begun or ended.
+    /// Sets the state of the device. Returns true if a pause has begun or ended, or if it has the first
+    /// summary of a cache.
     pub fn set_state(&self, state: WireHolderState) -> bool {
         let pause = state.pause();
+        let has_summary = || self.cache.as_ref().is_some_and(|cache| cache.has_summary());
+        let had_summary = has_summary();
         if let Some(cache) = &self.cache {
             self.holders.caches.set_state(cache, state);
         }
-        self.link.set_pause(pause)
+        self.link.set_pause(pause) || has_summary() != had_summary
     }
 }
 

@@ -64,6 +64,10 @@ impl CacheLink {
         self.changed.notified().await;
     }
 
+    pub(super) fn has_summary(&self) -> bool {
+        self.summary.lock().is_some()
+    }
+
     fn is_near(&self, address: Option<IpAddr>) -> bool {
         self.address.zip(address).is_some_and(|(own, other)| is_one_network(own, other))
     }

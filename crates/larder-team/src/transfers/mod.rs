@@ -171,8 +171,9 @@ impl Transfers {
                 };
                 return Err(Error::denied(what));
             }
-            if let TransferInput::Arrived(done_bytes) = *input
-                && let Some(news) = self.new_server_source(&entered.drive, &seen.record, done_bytes)?
+            // To look for all chunks of a long file takes too long for reports without news.
+            if matches!(*input, TransferInput::Arrived(bytes) if bytes > seen.record.file.done_bytes())
+                && let Some(news) = self.new_server_source(&entered.drive, &seen.record)?
             {
                 self.advance_transfer(seen, news)??;
                 seen = self.seen_transfer(by, entered, id)?;

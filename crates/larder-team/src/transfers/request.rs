@@ -79,6 +79,9 @@ impl Transfers {
             other: UnknownFields::new(),
         };
         self.look_for_holders(&mut transfer);
+        if let Some(news) = self.new_server_source(&entered.drive, &transfer)? {
+            transfer.file.handle(news)?;
+        }
         transfer.until = self.transfer_end(&transfer);
         Ok(transfer)
     }
@@ -98,6 +101,9 @@ impl Transfers {
             let is_elsewhere = transfer.holders != earlier.holders;
             transfer.file.adopt_rejected(&earlier.file);
             let mut file = if is_elsewhere { transfer.file } else { earlier.file };
+            if new.file.source() == Some(&TransferSource::Server) {
+                file.handle(TransferInput::Online(TransferSource::Server))?;
+            }
             // A user who requests the file again does not want to wait.
             file.handle(TransferInput::Resume)?;
             let hash = transfer.hash.or_else(|| earlier.hash.clone());

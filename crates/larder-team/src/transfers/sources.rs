@@ -1,5 +1,6 @@
 //! The sources of transfers: the server, or the devices that have the file. Devices come and go, so their
-//! connections are looked up each time, in memory.
+//! connections are looked up each time, in memory. While none of them can be reached, the server is the
+//! source if it can put the file together from what it has and from the caches of other devices.
 
 use super::Transfers;
 use super::report::requested_content;
@@ -7,6 +8,7 @@ use crate::records::Transfer;
 use larder_core::{Node, ProjectNumber, Result};
 use larder_drive::Drive;
 use larder_policy::transfer::{TransferInput, TransferSource};
+use std::collections::hash_map::{Entry, HashMap};
 
 /// Returns the ids of the devices that have the content of a file, best first; none if all of it is at the
 /// server.
@@ -28,6 +30,12 @@ pub(super) fn devices_with(drive: &Drive, file: &Node) -> Result<Vec<String>> {
     Ok(devices)
 }
 
+/// Returns true if each chunk of a transfer is at the server, or seems to be in the cache of a device.
+fn can_be_sent(drive: &Drive, transfer: &Transfer) -> Result<bool> {
+    let Some(content) = requested_content(drive, transfer)? else { return Ok(false) };
+    Ok(!drive.held().needs_holder(&content)?)
+}
+
 impl Transfers {
     /// Updates in a transfer which of its source devices can be reached now.
     pub(super) fn look_for_holders(&self, transfer: &mut Transfer) {
@@ -46,8 +54,15 @@ impl Transfers {
         }
     }
 
-    /// Returns the news that the server has got the content of a transfer from devices. It looks for that
-    /// when more bytes have arrived, `done_bytes` in all, while no device can be reached.
+    /// Returns true if a transfer is open, and all devices that have its file are away.
+    fn lacks_holder(&self, transfer: &Transfer) -> bool {
+        let Transfer { file, holders, project, .. } = transfer;
+        let is_any_online = holders.iter().any(|device| self.holders.is_online(*project, device));
+        !holders.is_empty() && !file.state().has_ended() && !is_any_online
+    }
+
+    /// Returns the news that the server can send the content of a transfer, although no device that has it
+    /// can be reached.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record or manifest; errors of the catalog.
@@ -55,19 +70,32 @@ impl Transfers {
         &self,
         drive: &Drive,
         transfer: &Transfer,
-        done_bytes: u64,
     ) -> Result<Option<TransferInput>> {
-        let Transfer { file, holders, project, .. } = transfer;
-        let is_known = file.source() == Some(&TransferSource::Server) || holders.is_empty();
-        // To look for all chunks of a long file takes too long for reports without news.
-        if is_known || file.state().has_ended() || done_bytes <= file.done_bytes() {
-            return Ok(None);
+        let is_known = transfer.file.source() == Some(&TransferSource::Server);
+        let is_new = !is_known && self.lacks_holder(transfer) && can_be_sent(drive, transfer)?;
+        Ok(is_new.then_some(TransferInput::Online(TransferSource::Server)))
+    }
+
+    /// Updates the open transfers whose devices are away, after any device has come or left. It has the
+    /// limit of [`Transfers::note_holder`].
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record or manifest; errors of the catalog.
+    pub fn note_caches(&self, project: ProjectNumber, drive: &Drive) -> Result<()> {
+        if !drive.held().any() {
+            return Ok(());
         }
-        if holders.iter().any(|device| self.holders.is_online(*project, device)) {
-            return Ok(None);
+        // Many transfers may want one content, and all of its chunks are looked up.
+        let mut known = HashMap::new();
+        for transfer in self.records.open_transfers(project)?.iter().filter(|open| self.lacks_holder(open)) {
+            let is_there = match known.entry(transfer.etag.clone()) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(place) => *place.insert(can_be_sent(drive, transfer)?),
+            };
+            let news = if is_there { TransferInput::Online } else { TransferInput::Offline };
+            self.note(&transfer.key, &news(TransferSource::Server))?;
         }
-        let Some(content) = requested_content(drive, transfer)? else { return Ok(None) };
-        Ok((!drive.held().lacks(&content)?).then_some(TransferInput::Online(TransferSource::Server)))
+        Ok(())
     }
 
     /// Updates the open transfers from a device that has come or left, or was paused or resumed. Beyond

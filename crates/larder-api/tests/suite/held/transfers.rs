@@ -3,6 +3,7 @@
 use super::{HOME, Owner};
 use crate::support::World;
 use larder_core::{ChunkId, KeepHeld};
+use larder_protocol::WireHolderState;
 use serde_json::{Value, json};
 
 /// A device that has requested the file `film`.
@@ -76,4 +77,30 @@ fn a_transfer_goes_on_once_the_server_has_the_file() {
     let events = logged["items"].as_array().expect("there is a list").iter();
     let events: Vec<&str> = events.map(|event| event["event"].as_str().expect("there is a text")).collect();
     assert_eq!(events, ["started", "progress", "completed"]);
+}
+
+#[test]
+fn a_cache_stands_in_for_a_device_that_is_away() {
+    let world = World::new();
+    let _owner = Owner::new(&world, KeepHeld::Never);
+    let note_caches = || world.team.transfers().note_caches(HOME, &world.drive).expect("they are updated");
+    let report = |receiver: &Receiver<'_>, bytes: usize| {
+        receiver.change(json!({ "action": "progress", "bytes_transferred": bytes }))["status"].clone()
+    };
+    let [noted, reported] = [(); 2].map(|()| Receiver::new(&world));
+    assert_eq!(report(&noted, 0), "pending");
+
+    let peer = super::registered(&world).1;
+    let (cache, _calls) = world.team.holders().connect_cache(&peer, HOME).expect("the device connects");
+    let mut state = WireHolderState::default();
+    state.set_summary(&[255; 16 + 64]);
+    assert!(cache.set_state(state), "the first summary is news");
+    let later = Receiver::new(&world);
+    assert_eq!([report(&later, 0), report(&reported, 1000)], ["in_progress"; 2]);
+    note_caches();
+    assert_eq!(report(&noted, 0), "in_progress");
+
+    drop(cache);
+    note_caches();
+    assert_eq!([&noted, &reported, &later].map(|receiver| report(receiver, 2000)), ["pending"; 3]);
 }

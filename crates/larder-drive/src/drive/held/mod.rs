@@ -127,12 +127,7 @@ impl HeldContents {
             return Ok(());
         }
         let Some(refusal) = fetch.source().refusal(file.id) else { return Ok(()) };
-        let source = fetch.source();
-        if self.lacks_any(head, PageWalk::default(), None, &|missing| !source.has_copies(missing))? {
-            Err(refusal)
-        } else {
-            Ok(())
-        }
+        if self.needs_holder(head)? { Err(refusal) } else { Ok(()) }
     }
 
     /// Does the same for chunks of file `of`.
@@ -154,8 +149,18 @@ impl HeldContents {
         self.lacks_any(head, PageWalk::default(), None, &|_| true)
     }
 
-    /// Does the same, except for what `pages` leaves out. If there is a `lease`, it then protects all chunks
-    /// of the content that are here. Missing chunks are passed to `counts`, which may excuse them.
+    /// Does the same for a part that does not seem to be in the cache of a device either.
+    ///
+    /// # Errors
+    /// Same as [`HeldContents::lacks`].
+    pub fn needs_holder(&self, head: &Head) -> Result<bool> {
+        let has_copies = |ids: &[ChunkId]| self.fetch().is_some_and(|fetch| fetch.source().has_copies(ids));
+        self.lacks_any(head, PageWalk::default(), None, &|missing| !has_copies(missing))
+    }
+
+    /// Does the same as [`HeldContents::lacks`], except for what `pages` leaves out. If there is a `lease`,
+    /// it then protects all chunks of the content that are here. Missing chunks are passed to `counts`, which
+    /// may excuse them.
     fn lacks_any(
         &self,
         head: &Head,
