@@ -148,7 +148,7 @@ impl Rest {
     }
 
     /// Returns the rooms.
-    pub fn rooms(&self) -> &Rooms {
+    pub fn rooms(&self) -> &Arc<Rooms> {
         &self.0.rooms.all
     }
 

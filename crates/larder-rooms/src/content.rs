@@ -12,6 +12,7 @@ use larder_messages::{ROOM_SENDER_LEFT, RoomStatus};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -163,8 +164,8 @@ impl Content {
         Ok(None)
     }
 
-    /// Returns the hash that the content must have, once all of it was read. It waits for that of a sender who
-    /// signs. Returns `None` if no hash was named, and none will be.
+    /// Returns the hash that the content must have, once all of it was read. It waits for that of a sender
+    /// who signs. Returns `None` if no hash was named, and none will be.
     ///
     /// # Errors
     /// `Conflict` or `NotFound` if the transfer has gone wrong, or the sender does not name the hash in time.
@@ -209,6 +210,7 @@ impl Content {
             }
             bucket.spend(length);
         }
+        room.host.relayed_bytes.fetch_add(length, Ordering::Relaxed);
         self.range.start = position + length;
         transfer.relay.advance(&self.wake, position..self.range.start);
         let share = u128::from(transfer.relay.taken_bytes()) * u128::from(pieces.file_size);

@@ -37,6 +37,7 @@ use room::Room;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How often [`Rooms::sweep`] should run.
@@ -98,6 +99,19 @@ pub struct RoomUser {
     pub check: AccountCheck,
 }
 
+/// The numbers of all rooms together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RoomCounts {
+    /// The rooms that are open.
+    pub rooms: u64,
+    /// The participants who have a socket.
+    pub participants: u64,
+    /// The transfers that count towards the limits.
+    pub transfers: u64,
+    /// The content that receivers have taken since the start.
+    pub relayed_bytes: u64,
+}
+
 /// All rooms of a server.
 pub struct Rooms {
     host: Arc<RoomHost>,
@@ -119,6 +133,7 @@ struct RoomHost {
     senders: Mutex<HashMap<String, Vec<String>>>,
     /// No other lock is taken under it.
     lists: Mutex<ListMemory>,
+    relayed_bytes: AtomicU64,
 }
 
 impl RoomHost {
@@ -132,7 +147,8 @@ impl RoomHost {
 impl Rooms {
     /// Creates a server's rooms, of which none is open.
     pub fn new(parts: RoomParts) -> Self {
-        let host = RoomHost { parts, senders: Mutex::default(), lists: Mutex::default() };
+        let host =
+            RoomHost { parts, senders: Mutex::default(), lists: Mutex::default(), relayed_bytes: 0.into() };
         Self { host: Arc::new(host), rooms: Mutex::default() }
     }
 
@@ -235,8 +251,7 @@ impl Rooms {
 
     /// Applies the timeouts, and removes users who have lost access. Returns true if a room is still open.
     pub fn sweep(&self) -> bool {
-        let all: Vec<_> = self.rooms.lock().values().map(|open| open.room.clone()).collect();
-        for room in all {
+        for room in self.all() {
             // A check may read the catalog, so the room is not locked meanwhile.
             let (creator, mut users) = room.lock().checks();
             users.retain(|(_, check)| check.check().is_err());
@@ -246,6 +261,24 @@ impl Rooms {
             }
         }
         !self.rooms.lock().is_empty()
+    }
+
+    /// Returns the numbers of all rooms.
+    pub fn counts(&self) -> RoomCounts {
+        let relayed_bytes = self.host.relayed_bytes.load(Ordering::Relaxed);
+        let mut counts = RoomCounts { relayed_bytes, ..RoomCounts::default() };
+        for room in self.all() {
+            let room = room.lock();
+            counts.rooms += 1;
+            counts.participants +=
+                room.people.iter().filter(|person| !person.sockets.is_empty()).count() as u64;
+            counts.transfers += room.transfers.iter().filter(|transfer| transfer.is_running()).count() as u64;
+        }
+        counts
+    }
+
+    fn all(&self) -> Vec<Arc<Mutex<Room>>> {
+        self.rooms.lock().values().map(|open| open.room.clone()).collect()
     }
 
     fn room(&self, room_id: &str) -> Option<Arc<Mutex<Room>>> {

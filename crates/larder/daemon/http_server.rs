@@ -5,12 +5,13 @@ use crate::actor;
 use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
 use crate::health::Health;
-use crate::metrics::Metrics;
+use crate::metrics::{HttpMetrics, Metrics};
 use axum::Router;
 use larder_api::{Api, ApiSettings};
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::DavService;
 use larder_device_api::DeviceApi;
+use larder_drive::Drive;
 use larder_gate::MemoryBudget;
 use larder_http::auth::basic::Auth;
 use larder_http::auth::rates::RequestRates;
@@ -104,13 +105,8 @@ impl HttpServer {
             TeamSettings { uploads: http.uploads, public_url, provider, ..TeamSettings::default() };
         let team = metrics.opened.team_with(settings)?;
         let password = team.accounts().ensure_admin(admin_password)?;
-        let all = LimitTable::saved(drive.catalog())?;
-        let saved = all.without_gone(&team)?;
-        saved.save(drive, &all, Vec::new())?;
-        let limiter =
-            Limiter::new(LimitTable { whole: http.limits.clone().or(saved.whole.clone()), ..saved });
+        let limiter = limiter(http, drive, &team)?;
         let counts = Arc::<HttpCounts>::default();
-        let metrics = Arc::new(Metrics { http: Some((counts.clone(), limiter.top().clone())), ..metrics });
         let (uid, gid) = actor::ids();
         let random = crate::random::fill;
         let auth = Arc::new(Auth::new(team.clone(), random));
@@ -124,11 +120,13 @@ impl HttpServer {
         let user_limiter = Some(user_limiter(limiter.clone(), team.clone()));
         let health = Arc::new(Health::new(metrics.opened.clone(), counts.clone(), tls.clone()));
         let guard = Arc::new(guard(http, address, tls.is_some()));
-        let shown = metrics.clone();
-        let shown = PagesState::new(auth.clone(), Arc::new(move |usage| shown.text(usage)));
         let api = Api::new(team.clone(), ApiSettings { budget, ..ApiSettings::new(random) })?;
         let parts = RestParts { user_limiter, health: Some(source(&health)), rooms: http.rooms.clone() };
         let rest = Rest::new(api.clone(), parts);
+        let of_http = HttpMetrics::new(&counts, limiter.top(), rest.rooms());
+        let metrics = Arc::new(Metrics { http: Some(of_http), ..metrics });
+        let shown = metrics.clone();
+        let shown = PagesState::new(auth.clone(), Arc::new(move |usage| shown.text(usage)));
         let shares = Shares::new(auth.clone(), dav.clone(), guard.clone());
         let invites = InvitePages { auth: auth.clone(), rest: rest.clone(), guard: guard.clone() };
         let log_ins = provider_pages(http, &auth, &guard)?;
@@ -156,6 +154,14 @@ impl HttpServer {
         let renewal = renewal(http, tls.as_ref(), metrics.opened.data());
         Ok(Self { url, listener, tls, renewal, web, limiter, counts, metrics, health, password })
     }
+}
+
+/// Returns what enforces the saved limits of bandwidth, and those of the settings.
+fn limiter(http: &ServerSettings, drive: &Drive, team: &Team) -> Result<Arc<Limiter>> {
+    let all = LimitTable::saved(drive.catalog())?;
+    let saved = all.without_gone(team)?;
+    saved.save(drive, &all, Vec::new())?;
+    Ok(Limiter::new(LimitTable { whole: http.limits.clone().or(saved.whole.clone()), ..saved }))
 }
 
 /// Seals thumbnails with the key of a server, which is encrypted with the drive.

@@ -18,6 +18,7 @@ use larder_http::bandwidth::accounts::LimitPair;
 use larder_http::counts::HttpCounts;
 use larder_http::tls::Tls;
 use larder_policy::Rate;
+use larder_rooms::{RoomCounts, Rooms};
 use larder_store::log::copy::{CopyRole, CopyStatus, TailStore};
 use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -32,10 +33,24 @@ pub struct Metrics {
     pub opened: Arc<OpenDrive>,
     /// The requests of the kernel.
     pub mounts: Arc<Requests>,
-    /// The counters and limits of the HTTP server, if the process has one.
-    pub http: Option<(Arc<HttpCounts>, Arc<LimitPair>)>,
+    /// The HTTP server, if the process has one.
+    pub http: Option<HttpMetrics>,
     /// Its certificate, if it uses TLS.
     pub tls: Option<Arc<Tls>>,
+}
+
+/// What has the numbers of an HTTP server.
+pub struct HttpMetrics {
+    counts: Arc<HttpCounts>,
+    limits: Arc<LimitPair>,
+    rooms: Arc<Rooms>,
+}
+
+impl HttpMetrics {
+    /// Reads the counts of its requests, the limits of its bandwidth, and its rooms.
+    pub fn new(counts: &Arc<HttpCounts>, limits: &Arc<LimitPair>, rooms: &Arc<Rooms>) -> Self {
+        Self { counts: counts.clone(), limits: limits.clone(), rooms: rooms.clone() }
+    }
 }
 
 impl Metrics {
@@ -172,8 +187,17 @@ fn register_calls(registry: &mut Registry, sync: &RemoteSession) {
     registry.register("server_call_errors", help, Labelled(errors));
 }
 
-fn register_http(registry: &mut Registry, http: Option<&(Arc<HttpCounts>, Arc<LimitPair>)>) {
-    let Some((counts, limits)) = http else { return };
+fn register_rooms(registry: &mut Registry, counts: RoomCounts) {
+    gauge(registry, "rooms", "Open rooms", counts.rooms);
+    gauge(registry, "room_participants", "Participants who are connected to a room", counts.participants);
+    gauge(registry, "room_transfers", "Transfers in rooms that count towards the limits", counts.transfers);
+    let help = "Bytes of content that the server has passed to receivers in rooms";
+    counter(registry, "room_relayed_bytes", help, counts.relayed_bytes);
+}
+
+fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
+    let Some(HttpMetrics { counts, limits, rooms }) = http else { return };
+    register_rooms(registry, rooms.counts());
     let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
     counter(registry, "received_bytes", "Bytes received from clients", load(&counts.received_bytes));
     counter(registry, "sent_bytes", "Bytes sent to clients", load(&counts.sent_bytes));

@@ -77,6 +77,26 @@ fn a_file_passes_with_ranges_and_touches_no_disk() {
 }
 
 #[test]
+fn metrics_count_rooms_and_what_passes_through_them() {
+    let place = Place::new();
+    let server = place.start();
+    let counted = || {
+        let text = server.client().ok("GET", "/metrics", &[], b"").text();
+        ["rooms", "room_participants", "room_transfers", "room_relayed_bytes_total"].map(|name| {
+            let value = text.lines().find_map(|line| line.strip_prefix(&format!("larder_{name} ")));
+            value.and_then(|value| value.parse::<u64>().ok()).expect("the metric has a number")
+        })
+    };
+    let (mut anna, mut ben) = two(&server);
+    let id = anna.offer_to(&mut ben, 5);
+    assert_eq!(counted(), [1, 2, 1, 0]);
+    anna.relay(&mut ben, &id, b"hello", &[]);
+    assert_eq!(counted(), [1, 2, 0, 5]);
+    server.client().ok("DELETE", ROOM, &[], b"");
+    assert_eq!(counted(), [0, 0, 0, 5]);
+}
+
+#[test]
 fn a_download_goes_on_after_a_restart_of_the_server() {
     let place = Place::new();
     let server = place.start();
