@@ -311,3 +311,47 @@ test("a room comes back after a restart of the server, and its creator ends it",
   await button(sender.getByRole("dialog"), "End the room").click();
   await shows(guest, "This room has ended");
 });
+
+test("an offer to one participant comes back after a restart of the server", async () => {
+  const sender = await member();
+  await button(sender, "Open an empty room").click();
+  await shows(sender, "Nothing is offered yet");
+  const guest = await open(sender.url());
+  await sender.getByRole("button", { name: /^Send to / }).click();
+  await chooseBy(sender.getByRole("menuitem", { name: "Send files" }), note);
+  await button(guest, "Download").waitFor();
+  let admit;
+  const admitted = new Promise((resolve) => (admit = resolve));
+  await guest.route("**/join", (route) => admitted.then(() => route.continue()));
+  const lost = "No connection. All goes on";
+  await server.restart(() => Promise.all([sender, guest].map((page) => shows(page, lost))));
+  await sender.getByText(lost).waitFor({ state: "detached" });
+  admit();
+  await guest.getByText(lost).waitFor({ state: "detached" });
+  assert.equal(await readFile(await (await receive(guest)).path(), "utf8"), "hello");
+});
+
+test("a hash that got lost follows when the connection is back", async () => {
+  const sender = await member();
+  await button(sender, "Open an empty room").click();
+  await shows(sender, "Nothing is offered yet");
+  const saver = await member();
+  await saver.goto(sender.url());
+  await sender.getByRole("button", { name: /^Send to / }).click();
+  await chooseBy(sender.getByRole("menuitem", { name: "Send files" }), { ...note, name: "Late.txt" });
+  await button(saver, "Save to a project …").click();
+  await sender.route("**/offer", (route) => route.abort());
+  const lost = sender.waitForEvent("requestfailed");
+  await button(saver, "Save here").click();
+  await Promise.all([lost, shows(sender, "Checking …")]);
+  await sender.unroute("**/offer");
+  await sender.evaluate(() => dispatchEvent(new Event("offline")));
+  await shows(saver, "Saved in “home”");
+});
+
+test("a room that was ended elsewhere stays ended", async () => {
+  const sender = await member();
+  const [number] = (await offer(sender, note)).split("/").at(-1).split("#");
+  await server.send("DELETE", `/api/rooms/${number}`, { by: anna });
+  await shows(sender, "This room has ended");
+});

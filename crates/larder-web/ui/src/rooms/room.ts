@@ -145,7 +145,9 @@ async function reconnect(own: Room, closeCode?: number) {
   socket = undefined;
   last?.close();
   setConnection("lost");
-  // 1000 says that the room has ended. After a restart of the server, its creator may come back later.
+  // 1000 says that the room has ended. Its creator must not open it again: the code has to stop working.
+  if (closeCode === 1000) sessionStorage.removeItem(`room ${own.code.room}`);
+  // After a restart of the server, its creator may come back later.
   for (
     let wait = retryMin, tries = closeCode === 1000 ? 1 : missesMax;
     tries > 0;

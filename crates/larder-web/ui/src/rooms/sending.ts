@@ -11,7 +11,7 @@ import { words } from "../words";
 import { contentOf, offerFields, withBytes, type Content } from "./content";
 import { mayGoDirect } from "./direct/ways";
 import type { PieceRequest, Transfer } from "./messages";
-import { callRoom, connection, isOver, ofRoom, onMessage, openRoom, room, state } from "./room";
+import { callRoom, connection, isOver, ofRoom, onMessage, openRoom, participant, room, state } from "./room";
 
 const chunkBytes = 64 << 10;
 const hashStepBytes = 1 << 20;
@@ -33,12 +33,14 @@ const texts = words({
 
 interface Offer {
   /** What the server was sent. It gets it again after a lost connection. */
-  body: object;
+  body: { receiver_id?: string | null; [field: string]: unknown };
   /** Absent if the server has the content. */
   content?: Content;
   isHashed?: boolean;
-  /** True if all its transfers had ended when the server last reported on them. */
+  /** True if all its transfers had ended, and none needed its hash, when the server last reported on them. */
   isOver?: boolean;
+  /** True from a lost connection until it is offered again. */
+  isStale?: boolean;
 }
 
 /** What this page offers, by the ids of the offers. */
@@ -141,7 +143,7 @@ onMessage((message) => {
     if (!requested.some((one) => isSamePiece(one, message))) requested.push(message);
     sendRequested();
   } else if (message.type === "ROOM_STATE") {
-    if (!isCurrent) offerAgain();
+    offerAgain();
     isCurrent = true;
     state.transfers.forEach(follow);
   } else if ("transfer" in message) {
@@ -155,15 +157,22 @@ function isSamePiece(one: PieceRequest, other: PieceRequest): boolean {
 
 /** The server may have been started again, or have given up waiting for this page. */
 function offerAgain() {
-  for (const offer of Object.values(offers()))
-    if (offer && !offer.isOver) attempt(() => callRoom("POST", ["offer"], offer.body));
+  for (const offer of Object.values(offers())) {
+    if (!offer || offer.isOver) continue;
+    offer.isStale ||= !isCurrent;
+    // After a restart, the creator is back first, and the server refuses an offer to one who is not.
+    const receiver = offer.body.receiver_id;
+    if (!offer.isStale || (receiver && !participant(receiver))) continue;
+    offer.isStale = false;
+    attempt(() => callRoom("POST", ["offer"], offer.body));
+  }
 }
 
 function follow(transfer: Transfer) {
   const id = transfer.offer_id;
   const offer = offers()[id];
   if (!offer) return;
-  offer.isOver = state.transfers.every((one) => one.offer_id !== id || isOver(one));
+  offer.isOver = state.transfers.every((one) => one.offer_id !== id || (isOver(one) && !awaitsHash(one)));
   if (awaitsHash(transfer) && offer.content && !offer.isHashed) {
     offer.isHashed = true;
     void sendHash(id, offer, offer.content);
