@@ -37,6 +37,10 @@ fn account(is_wanted: impl Fn(&str, &str) -> bool) -> Option<[String; 3]> {
     })
 }
 
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

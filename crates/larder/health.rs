@@ -5,7 +5,7 @@
 //! longer histories.
 
 use crate::actor;
-use crate::copy::status::{CopyAnswer, Role};
+use crate::copy::status::{CopyAnswer, Role, is_disk_full};
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::Drive;
@@ -92,6 +92,7 @@ impl Health {
             valid.time_until_due(now).is_none() && valid.end.secs() - now.secs() < CERTIFICATE_MIN_S
         });
         let copy = CopyAnswer::read(&self.opened).unwrap_or_default();
+        let is_full = self.opened.copy().is_some() && is_disk_full(self.opened.data());
         let checks = [
             (HealthWarning::Replaced, copy.role == Role::Replaced),
             (HealthWarning::PastView, copy.role == Role::View),
@@ -99,8 +100,8 @@ impl Health {
             (HealthWarning::DamagedFiles, scrub.as_ref().is_some_and(|scrub| scrub.damaged_files > 0)),
             (HealthWarning::IncompleteScrub, scrub.as_ref().is_some_and(|scrub| !scrub.is_complete)),
             (HealthWarning::NotStored, !drive.unsaved().list().is_empty()),
-            (HealthWarning::CopyLate, copy.is_late()),
-            (HealthWarning::LowSpace, available_bytes < FREE_MIN_BYTES),
+            (HealthWarning::CopyLate, copy.role != Role::Replaced && !copy.is_well()),
+            (HealthWarning::LowSpace, available_bytes < FREE_MIN_BYTES || is_full),
             (HealthWarning::CertificateEnds, ends_soon),
             (HealthWarning::FewOpenFiles, open_files_max() < OPEN_FILES_MIN),
         ];

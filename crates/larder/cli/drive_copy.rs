@@ -3,7 +3,7 @@
 
 use crate::cli::context::CliContext;
 use crate::cli::output::{Fields, count, duration, number, size};
-use crate::cli::progress;
+use crate::cli::{progress, prompt};
 use crate::control::client::decoded;
 use crate::control::copy::{ChangedAnswer, VerifyAnswer};
 use crate::control::protocol::{ControlRequest, CopyRequest};
@@ -34,7 +34,11 @@ pub enum CopyCommand {
         force: bool,
     },
     /// Fetch everything back to the disk, and send nothing more
-    Stop,
+    Stop {
+        /// Ask nothing
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 impl CopyCommand {
@@ -50,7 +54,8 @@ impl CopyCommand {
             Self::Drill => CopyRequest::Drill,
             Self::Evict => CopyRequest::Evict,
             Self::Prune { force } => CopyRequest::Prune { force },
-            Self::Stop => CopyRequest::Stop,
+            Self::Stop { yes: true } => CopyRequest::Stop,
+            Self::Stop { yes: false } => confirm_stop(context).map(|()| CopyRequest::Stop)?,
         };
         let answer = progress::ask(&context.store()?, ControlRequest::Copy { request })?;
         let changed = |text: fn(ChangedAnswer) -> String| context.show(&answer, text);
@@ -62,7 +67,7 @@ impl CopyCommand {
             Self::Prune { .. } => {
                 changed(|done| format!("Deleted  {}\n", count(done.deleted_objects, "object")))
             }
-            Self::Stop => changed(stopped),
+            Self::Stop { .. } => changed(stopped),
         }?;
         match self {
             Self::Status if !decoded::<CopyAnswer>(&answer)?.is_well() => Ok(ExitCode::FAILURE),
@@ -74,6 +79,18 @@ impl CopyCommand {
             _ => Ok(ExitCode::SUCCESS),
         }
     }
+}
+
+/// Asks before a drive loses its copy. A view of the past has none to lose.
+fn confirm_stop(context: &CliContext) -> Result<()> {
+    let store = context.store()?;
+    let copy: CopyAnswer =
+        decoded(&progress::ask(&store, ControlRequest::Copy { request: CopyRequest::Status })?)?;
+    let what = format!("the drive in {} would have no copy any more", store.data.display());
+    if copy.role == Role::View || prompt::confirm(&format!("Then {what}. Go on? [y/N] "))? {
+        return Ok(());
+    }
+    Err(Error::invalid(what).advise("`--yes` ends the copy"))
 }
 
 /// Says in one line how far a copy is.

@@ -153,5 +153,8 @@ mod tests {
         let options = CopyOptions { copy_key: Some(key.clone().into()), ..CopyOptions::default() };
         let error = copy("", &options).err().expect("`ps` would show it");
         assert!(error.starts_with("--copy-key: ") && !error.contains(&key), "{error}");
+        let mistyped = CopyOptions { copy_key: Some(key.replacen("bab", "x", 9).into()), ..options };
+        let error = copy("", &mistyped).err().expect("there is no such file");
+        assert!(!error.contains("abab"), "{error}");
     }
 }

@@ -2,6 +2,7 @@
 //! only their owner can read them, and they are never part of the copy or of a message.
 
 use super::key_file::read_key;
+use crate::actor::host_name;
 use larder_core::{Error, Result, hex};
 use larder_drive::Clock;
 use larder_engines::postgres::Ownership;
@@ -30,6 +31,9 @@ pub struct CopyRecord {
     pub numbers: CopyNumbers,
     /// Set if the data directory only shows the past.
     pub view: Option<PastView>,
+    /// True until a start has shown the key that Larder has made.
+    #[serde(default)]
+    pub has_new_key: bool,
     /// It has a file of its own.
     #[serde(skip)]
     pub key: [u8; 32],
@@ -69,8 +73,6 @@ pub struct DriveCopy {
     pub parts: CopyParts,
     /// Holds the end of the log, if this server has just taken the drive over.
     pub tail: Option<Arc<Ownership>>,
-    /// True if the copy begins with this start, and with a key that the operator does not know yet.
-    pub has_new_key: bool,
 }
 
 impl CopyRecord {
@@ -106,6 +108,11 @@ impl CopyRecord {
         folder.replace(RECORD_FILE, &serde_json::to_vec_pretty(self).expect("text becomes JSON"))
     }
 
+    /// Notes that the key was shown.
+    pub fn note_key_shown(&self, data: &Path) -> Result<()> {
+        if self.has_new_key { Self { has_new_key: false, ..self.clone() }.save(data) } else { Ok(()) }
+    }
+
     /// Removes the record with its credentials. The key stays, because the objects in the bucket do.
     pub fn remove(data: &Path) -> Result<()> {
         std::fs::remove_file(data.join(RECORD_FILE)).map_err(|e| Error::io(RECORD_FILE, e))
@@ -131,11 +138,11 @@ impl CopyRecord {
         let parts = CopyParts {
             objects: Arc::new(objects),
             key: self.key,
-            host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            host: host_name(),
             now: Arc::new(move || clock.now()),
             settings,
         };
-        Ok(DriveCopy { record: self, parts, tail: None, has_new_key: false })
+        Ok(DriveCopy { record: self, parts, tail: None })
     }
 }
 

@@ -14,7 +14,9 @@ impl Config {
     /// `Invalid` for a wrong URL, and for other settings that do not go with it.
     #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
     pub fn database(&self, options: &ServerOptions, copy: &CopyConfig) -> Result<Option<PostgresUrl>> {
-        let Some(text) = options.drive.as_ref().or(self.file.drive.as_ref()) else { return Ok(None) };
+        // A view of the past takes no turns, also on a machine whose server does.
+        let in_file = self.file.drive.as_ref().filter(|_| options.copy.at.is_none());
+        let Some(text) = options.drive.as_ref().or(in_file) else { return Ok(None) };
         let origin = self.origin(options.drive.is_some(), "drive");
         let url: PostgresUrl = text.parse().map_err(|error: Error| error.about(&origin))?;
         let refusal = if copy.url.is_none() || copy.key.is_none() {

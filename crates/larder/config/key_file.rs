@@ -4,12 +4,21 @@ use larder_core::{Error, Result, hex};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+/// A name with this many hexadecimal digits may be a mistyped key.
+const DIGITS_MIN: usize = 32;
+
 /// Reads a key from a file with 64 hexadecimal digits. `origin` names the setting.
 ///
 /// # Errors
 /// `Invalid` if the file cannot be read, holds no key, or is open to others.
 pub fn read_key(path: &Path, origin: &str) -> Result<[u8; 32]> {
-    let shown = path.display();
+    let shown = path.display().to_string();
+    if !shown.contains('/')
+        && shown.matches(|c: char| c.is_ascii_hexdigit()).count() >= DIGITS_MIN
+        && !path.exists()
+    {
+        return Err(Error::invalid(format!("{origin}: this is neither a file nor 64 hexadecimal digits")));
+    }
     let wrong = |why: &str| Error::invalid(format!("{origin}: {shown} {why}"));
     let text = std::fs::read_to_string(path)
         .map_err(|e| wrong("cannot be read; `openssl rand -hex 32 > FILE` makes one").with_source(e))?;

@@ -31,8 +31,9 @@ pub fn prepare(store: &StoreSettings, config: &CopyConfig) -> Result<Option<Driv
     }
     let record = record(url, known_key.unwrap_or_else(crate::random::array), config, earlier.as_ref())?;
     // A start that failed may have made the key, but has not shown it.
-    let has_new_key = config.key.is_none() && !has_copy(data);
-    let copy = DriveCopy { has_new_key, ..record.connect()? };
+    let has_new_key =
+        config.key.is_none() && (!has_copy(data) || earlier.as_ref().is_some_and(|last| last.has_new_key));
+    let copy = CopyRecord { has_new_key, ..record }.connect()?;
     let is_known = match &earlier {
         Some(earlier) if earlier.url == copy.record.url => {
             earlier.credentials == copy.record.credentials || are_accepted(&copy)?
@@ -128,7 +129,7 @@ fn record(
     })?;
     let numbers = config.numbers.or(earlier.map(|earlier| earlier.numbers).unwrap_or_default());
     let view = earlier.and_then(|earlier| earlier.view.clone());
-    Ok(CopyRecord { url, credentials, numbers, view, key })
+    Ok(CopyRecord { url, credentials, numbers, view, has_new_key: false, key })
 }
 
 /// Tries new credentials. Returns false if the bucket is away: then they are used, but not remembered.

@@ -5,6 +5,7 @@ use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
 use larder_store::log::copy::CopyRole;
 use serde::{Deserialize, Serialize};
+use std::path::Path;
 
 /// Nanoseconds per second.
 const SECOND_NS: i64 = 1_000_000_000;
@@ -17,6 +18,8 @@ pub const GIB_USD: f64 = 0.023;
 pub const THOUSAND_PUTS_USD: f64 = 0.005;
 /// A small change takes one object, and two reads that cost a twelfth each. Some take a whole state.
 const PUTS_PER_LAG: f64 = 1.2;
+/// Eviction keeps more than this free, or more than a tenth of a small disk.
+const FREE_MIN_BYTES: u64 = 512 << 20;
 /// Seconds of a month.
 const MONTH_S: f64 = 30.0 * 86_400.0;
 
@@ -114,4 +117,17 @@ impl CopyAnswer {
     pub fn is_well(&self) -> bool {
         self.role != Role::Replaced && self.error.is_none() && !self.is_late()
     }
+}
+
+/// Returns the free bytes of the disk of `data`, which users of a drive with a copy do not see.
+pub fn disk_free_bytes(data: &Path) -> Option<u64> {
+    rustix::fs::statvfs(data).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Returns true if the disk of `data` is fuller than eviction lets it get.
+pub fn is_disk_full(data: &Path) -> bool {
+    rustix::fs::statvfs(data).is_ok_and(|disk| {
+        let least_bytes = FREE_MIN_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);
+        disk.f_bavail.saturating_mul(disk.f_frsize) < least_bytes
+    })
 }

@@ -1,6 +1,6 @@
 //! The HTTP server: binds its address, and assembles the services that answer requests.
 
-use super::{process, sd_notify};
+use super::sd_notify;
 use crate::actor;
 use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
@@ -198,7 +198,7 @@ fn provider_pages(http: &ServerSettings, auth: &Arc<Auth>, guard: &Arc<RequestGu
 fn guard(http: &ServerSettings, address: SocketAddr, has_tls: bool) -> RequestGuard {
     let hosts = Hosts {
         is_local_only: address.ip().is_loopback(),
-        own_name: process::host_name(),
+        own_name: actor::host_name(),
         public_url: http.public_url.clone(),
     };
     RequestGuard { proxies: http.proxies.clone(), hosts, has_tls, ..RequestGuard::default() }
@@ -230,7 +230,7 @@ fn renewal(http: &ServerSettings, tls: Option<&Arc<Tls>>, data: &Path) -> Option
 fn known_names(http: &ServerSettings) -> Vec<String> {
     let listen = Some(http.listen.ip()).filter(|ip| !ip.is_unspecified());
     let public_host = http.public_url.as_ref().map(|url| url.host().host().trim_matches(['[', ']']));
-    let names = [Some(process::host_name()), listen.map(|ip| ip.to_string()), public_host.map(str::to_owned)];
+    let names = [Some(actor::host_name()), listen.map(|ip| ip.to_string()), public_host.map(str::to_owned)];
     names.into_iter().flatten().collect()
 }
 
@@ -263,7 +263,7 @@ fn cannot_listen(address: SocketAddr, error: io::Error) -> Error {
 /// Returns host and port for URLs: the name of this machine if the server listens on all its addresses.
 fn reachable(address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
-        format!("{}:{}", process::host_name(), address.port())
+        format!("{}:{}", actor::host_name(), address.port())
     } else {
         address.to_string()
     }
@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn urls_name_an_address_that_clients_can_reach() {
         assert_eq!(reachable(([127, 0, 0, 1], 4918).into()), "127.0.0.1:4918");
-        assert_eq!(reachable(([0, 0, 0, 0], 80).into()), format!("{}:80", process::host_name()));
+        assert_eq!(reachable(([0, 0, 0, 0], 80).into()), format!("{}:80", actor::host_name()));
     }
 
     #[test]

@@ -54,6 +54,8 @@ impl Ready {
         };
         // The reader of the output may close it early, as `head` does; the process goes on.
         let _ = std::io::stdout().write_all(format!("{}\n", lines.join("\n")).as_bytes());
+        // If this fails, the next start shows the key again.
+        let _ = self.copy.as_ref().map(|copy| copy.record.note_key_shown(&self.data));
         sd_notify::ready(&self.status());
         if let Some(app) = self.app().filter(|_| self.password.is_some() && !as_json && is_at_desktop()) {
             open_in_browser(&format!("{app}/"));
@@ -86,7 +88,7 @@ impl Ready {
     }
 
     fn about_copy(&self) -> Vec<String> {
-        let Some(DriveCopy { record, has_new_key, .. }) = &self.copy else { return Vec::new() };
+        let Some(DriveCopy { record, .. }) = &self.copy else { return Vec::new() };
         if let Some(view) = &record.view {
             return vec![
                 format!("Past     the drive as it was at {}, from {}", local(&view.as_of), record.url),
@@ -94,7 +96,7 @@ impl Ready {
             ];
         }
         let mut lines = vec![format!("Copy     {}", record.url)];
-        if *has_new_key {
+        if record.has_new_key {
             lines.push(match self.new_key() {
                 Some(key) => format!("Key      {key} (shown only now)"),
                 None => format!("Key      in {}", self.data.join(KEY_FILE).display()),
@@ -107,7 +109,7 @@ impl Ready {
 
     /// Returns the key of the copy if this start has made it, unless the journal of a service would keep it.
     fn new_key(&self) -> Option<String> {
-        let copy = self.copy.as_ref().filter(|copy| copy.has_new_key && !sd_notify::is_listening());
+        let copy = self.copy.as_ref().filter(|copy| copy.record.has_new_key && !sd_notify::is_listening());
         copy.map(|copy| hex::digits(&copy.record.key))
     }
 

@@ -2,7 +2,8 @@
 //! directory close to the copy, and takes over. It opens no port, and takes nothing over that it cannot serve
 //! because the bucket is away or the keys are others.
 
-use super::{process, sd_notify};
+use super::sd_notify;
+use crate::actor;
 use crate::config::StoreSettings;
 use crate::config::copy::CopyConfig;
 use crate::config::copy_record::DriveCopy;
@@ -130,7 +131,7 @@ impl<'a> OwnerWatch<'a> {
         let copy = copy.ok_or_else(|| Error::invalid("--drive needs --copy"))?;
         let parts = log_parts(&plan.store)?;
         let applicant = Applicant {
-            host: process::host_name(),
+            host: actor::host_name(),
             mark: mark(&copy, &parts),
             seat: plan.seat.name().to_owned(),
             times: LeaseTimes::default(),

@@ -8,6 +8,7 @@
 
 mod labelled;
 
+use crate::copy::status::disk_free_bytes;
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
 use labelled::{Durations, Labelled};
@@ -74,6 +75,9 @@ impl Metrics {
         self.register_store(&mut registry, usage);
         if let Some((copy, _)) = self.opened.copy() {
             register_copy(&mut registry, &copy.status());
+            if let Some(free_bytes) = disk_free_bytes(self.opened.data()) {
+                gauge(&mut registry, "copy_disk_free_bytes", "Free space on the disk itself", free_bytes);
+            }
         }
         if let Some(ownership) = self.opened.ownership() {
             register_owner(&mut registry, ownership);

@@ -1,6 +1,6 @@
 //! Tests wrong settings, a bucket that is away, damage on the disk, and the end of a copy.
 
-use super::{KEY, LIMIT_S, bucket_in_memory, copy, get, place, put, state, with_credentials};
+use super::{KEY, LIMIT_S, bucket_in_memory, copy, get, place, put, state, warnings, with_credentials};
 use crate::support::process::{self, on_terminal};
 use crate::support::server::{LineProcess, Place};
 use crate::support::world::MIB;
@@ -63,6 +63,11 @@ fn the_key_is_shown_once_and_brings_the_drive_back() {
     let server = home.start();
     put(&mut server.client(), "letter", b"older than the copy");
     server.stop();
+    // This start fails after it has opened the store.
+    fs::write(home.data().join("tls-cert.pem"), "damaged").expect("the file is written");
+    let failed = home.run(&[&SERVE[..], &["--copy", &url, "--tls-self-signed"]].concat(), LIMIT_S);
+    assert!(failed.code() > 0 && home.data().join("copy-state").exists(), "{failed}");
+    fs::remove_file(home.data().join("tls-cert.pem")).expect("the file is removed");
     let (server, ready) = start(&home, &["--copy", &url]);
     let key = ready["copy_key"].as_str().expect("the key is shown");
     copy(&home, "send");
@@ -107,6 +112,7 @@ fn a_server_starts_works_and_stops_without_its_bucket() {
     assert!(soon(|| state(&home)["error"].is_string()), "{}", state(&home));
     assert_eq!(home.run(&["copy", "status"], LIMIT_S).code(), 1);
     assert_eq!(server.client().metric("larder_copy_failing"), 1);
+    assert!(warnings(&mut server.client()).contains(&"copy_late".into()));
     server.client().ok("GET", "/healthz", &[], b"");
     bucket.restart();
     assert!(soon(|| state(&home)["unsent_bytes"] == 0), "{}", state(&home));
@@ -164,7 +170,8 @@ fn a_drive_that_leaves_its_copy_has_everything_again() {
     copy(&home, "send");
     assert!(copy(&home, "evict")["evicted_bytes"].as_u64() > Some(4 << 20), "{}", state(&home));
     assert_eq!(copy(&home, "prune")["deleted_objects"], 0);
-    copy(&home, "stop");
+    assert_eq!(home.run(&["copy", "stop"], LIMIT_S).code(), 2, "it has to be confirmed");
+    home.json(&["copy", "stop", "--yes"], LIMIT_S);
     let names = objects.names("");
     put(&mut server.client(), "letter", b"in no copy");
     assert!(state(&home).is_null() && !home.data().join("copy.json").exists());

@@ -17,7 +17,7 @@ use crate::config::paths::SERVICE_DATA;
 use crate::control::client;
 use crate::control::server::{connect, socket_path};
 use crate::control::status::StatusAnswer;
-use crate::copy::status::CopyAnswer;
+use crate::copy::status::{CopyAnswer, is_disk_full};
 use crate::drive::mount_table;
 use crate::drive::open_drive::OpenDrive;
 use crate::drive::seat;
@@ -29,9 +29,6 @@ use serde::Serialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-
-/// Eviction keeps more than this free, or more than a sixteenth of a small disk.
-const FREE_WITH_COPY_MIN_BYTES: u64 = 512 << 20;
 
 /// Find problems that keep Larder from working on this machine
 #[derive(Args, Debug)]
@@ -143,8 +140,7 @@ fn space(data: &Path) -> Finding {
     match rustix::fs::statvfs(nearest) {
         Ok(disk) => {
             let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-            let disk_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
-            if has_copy(data) && free_bytes >= FREE_WITH_COPY_MIN_BYTES.min(disk_bytes / 16) {
+            if has_copy(data) && !is_disk_full(data) {
                 let what = format!("{} free; files move to the copy when room is needed", size(free_bytes));
                 return Finding { about, well: true, what };
             }

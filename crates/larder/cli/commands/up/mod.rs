@@ -37,6 +37,10 @@ impl UpArgs {
     /// Serves the drive, and mounts it.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.service {
+            if self.server.drive.is_some() {
+                let advice = "write `drive` into /etc/larder/larder.toml";
+                return Err(Error::invalid("--service does not take --drive").advise(advice));
+            }
             if self.server.copy.copy.is_some() || self.server.copy.from.is_some() {
                 let advice = "start the drive once with it: a drive keeps its copy when the service gets it";
                 return Err(Error::invalid("--service takes neither --copy nor --from").advise(advice));

@@ -3,7 +3,7 @@
 
 use super::super::access::running;
 use super::super::team_server::{RunningServer, TeamServer};
-use crate::daemon::process::host_name;
+use crate::actor::host_name;
 use crate::remote::certificates::trusted;
 use crate::remote::credentials::{RegisteredServer, server_of};
 use larder_core::{Error, Result, hex};
