@@ -18,6 +18,8 @@ use larder_core::{Error, ErrorKind, ProjectNumber, Result};
 /// takes a disk access. Clients give up long before the end of a longer way, and would begin again each time.
 /// To list everything takes less time.
 const WALKED_MAX: u32 = 256;
+/// The most of them whose heads are fetched from the copy for that. A head may be a whole segment.
+const FETCHED_MAX: usize = 16;
 
 /// The state of one read of the feed.
 struct Reader {
@@ -80,7 +82,9 @@ impl Engine {
     fn can_walk(&self, at: LogPosition, end: LogPosition) -> bool {
         let from = at.segment();
         let to = self.feeds.since().min(end).segment();
-        to.saturating_sub(from) <= WALKED_MAX && self.segments.reaches(from, to)
+        to.saturating_sub(from) <= WALKED_MAX
+            && self.segments.reaches(from, to)
+            && (from..=to).filter(|number| self.segments.lacks_head(*number)).count() <= FETCHED_MAX
     }
 
     /// Returns where the next record with entries for `reader` is, or `end` if there is none. Returns `None`

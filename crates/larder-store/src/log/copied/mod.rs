@@ -17,7 +17,7 @@ pub use sealed::Traffic;
 use super::disk::{Disk, DiskFile};
 use super::format::position::LogPosition;
 use super::format::record::HEADER_BYTES;
-use larder_core::{ErrorKind, Result, Stop, stop};
+use larder_core::{Error, ErrorKind, Result, Stop, stop};
 use local::LocalState;
 use parking_lot::{Mutex, RwLock};
 use state::Head;
@@ -130,7 +130,7 @@ impl CopiedLog {
             let part = wanted.start.max(piece.start)..wanted.end.min(piece.end);
             if !part.is_empty() {
                 let within = (part.start - piece.start) as usize..(part.end - piece.start) as usize;
-                let part = self.objects.part(&name, piece.len(), within)?;
+                let part = self.objects.part(&name, piece.len(), within).map_err(for_reader)?;
                 if bytes.is_empty() { bytes = part } else { bytes.extend_from_slice(&part) }
             }
         }
@@ -163,7 +163,11 @@ impl CopiedLog {
             return Ok(());
         }
         let _filling = self.filling.lock();
-        if self.lacks_head(number, file) { self.write_head(number, file).map(drop) } else { Ok(()) }
+        if self.lacks_head(number, file) {
+            self.write_head(number, file).map(drop).map_err(for_reader)
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes the head of segment `number` into `file`. Returns false if the copy has nothing of the segment.
@@ -203,6 +207,17 @@ impl CopiedLog {
             self.repaired.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(%at, "damaged record read from the copy");
         }
+    }
+}
+
+/// Returns the error for a reader of evicted bytes. Clients must neither learn where the copy is, nor take a
+/// refusal of the server's credentials for one of their own. The log of the server has the cause.
+fn for_reader(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::Unavailable | ErrorKind::Denied => {
+            Error::unavailable("the content cannot be fetched from the copy now").with_source(error)
+        }
+        _ => error,
     }
 }
 

@@ -15,6 +15,8 @@ const ROOM_BYTES: u64 = 2 << 30;
 const ROOM_SHARE: u64 = 8;
 /// The room is measured this many times while writers fill it.
 const MEASUREMENTS: u64 = 8;
+/// An evicted segment with long chunks occupies at most its length divided by this: a block for each 64 KiB.
+const HEAD_SHARE: u64 = 16;
 /// File systems give back whole blocks only.
 const BLOCK_BYTES: u32 = 4 << 10;
 
@@ -28,6 +30,17 @@ pub(super) struct Evictor {
     evicted_bytes: AtomicU64,
     /// False once the file system has refused to make a hole.
     has_holes: AtomicBool,
+    /// The number of [`Pause`]s.
+    pauses: AtomicU64,
+}
+
+/// Prevents eviction until it is dropped. Writers do not wait for it.
+pub(super) struct Pause<'a>(&'a AtomicU64);
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Release);
+    }
 }
 
 impl Evictor {
@@ -38,6 +51,7 @@ impl Evictor {
             unchecked: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
             has_holes: AtomicBool::new(true),
+            pauses: AtomicU64::new(0),
         }
     }
 
@@ -54,9 +68,11 @@ impl Evictor {
         self.parts.engine.segments.numbers().into_iter().map(|number| self.occupied_by(number)).sum()
     }
 
-    /// Evicts nothing until the result is dropped.
-    pub(super) fn pause(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock()
+    /// Waits for a running eviction, and begins a pause.
+    pub(super) fn pause(&self) -> Pause<'_> {
+        let _turn = self.turn.lock();
+        self.pauses.fetch_add(1, Ordering::Relaxed);
+        Pause(&self.pauses)
     }
 
     /// Does the same as [`Evictor::make_room`] before `len` bytes are written, if they may matter.
@@ -104,8 +120,10 @@ impl Evictor {
         let SenderParts { engine, copied, progress, .. } = &*self.parts;
         // While the object store is away, evicted files could not be read.
         let is_there = !progress.lock().is_away;
+        // Read first: the pause of a store that leaves its copy ends after that.
+        let is_paused = self.pauses.load(Ordering::Acquire) > 0;
         let is_left = engine.segments.removable_before().is_none();
-        if bytes == 0 || !is_there || is_left || !self.has_holes() {
+        if bytes == 0 || !is_there || is_paused || is_left || !self.has_holes() {
             return Ok(0);
         }
         let before = copied.removable_before.load(Ordering::Acquire);
@@ -113,6 +131,12 @@ impl Evictor {
         numbers.retain(|number| *number < before && copied.finished_len(*number).is_some());
         let last_uses = copied.uses.lock().last.clone();
         numbers.sort_by_key(|number| last_uses.get(number));
+        if bytes < u64::MAX {
+            numbers
+                .iter()
+                .filter(|number| !last_uses.contains_key(number))
+                .for_each(|number| self.recognise(*number));
+        }
         let mut freed = 0;
         // The second time, the heads that the first one has left may go, too.
         for _ in 0..2 {
@@ -136,6 +160,16 @@ impl Evictor {
         }
         engine.reserve.renew();
         Ok(freed)
+    }
+
+    /// Notes segment `number` as evicted if it looks so. After a start, walking through all of them again
+    /// would hold up writers for a second for each GiB.
+    fn recognise(&self, number: u32) {
+        let copied = &self.parts.copied;
+        let occupied = self.occupied_by(number);
+        if copied.finished_len(number).is_some_and(|len| occupied <= u64::from(len) / HEAD_SHARE) {
+            copied.uses.lock().evicted.insert(number, occupied);
+        }
     }
 
     /// Evicts the long payloads of segment `number`, or all of it. Returns what it still occupies.

@@ -7,7 +7,7 @@ use super::sender::SenderParts;
 use crate::chunks::Fetched;
 use crate::log::format::position::LogPosition;
 use crate::log::slot::RecordLocation;
-use larder_core::{ChunkId, Error, Result};
+use larder_core::{ChunkId, Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -133,14 +133,13 @@ impl Fetcher {
                 return;
             };
             drop(queue);
-            let outcome = self.fetch_run(&run);
-            let readers = self.queue.lock().finish(&run);
             // After other errors, the read tries itself: another chunk of the run may have caused them.
-            if let Some(error) =
-                outcome.err().filter(|error| error.kind() == larder_core::ErrorKind::Unavailable)
-            {
-                for reader in &readers {
-                    *reader.error.lock() = Some(Error::unavailable(error.to_string()));
+            let failure = self.fetch_run(&run).err().filter(|error| error.kind() == ErrorKind::Unavailable);
+            let readers = self.queue.lock().finish(&run, failure.is_none());
+            for reader in readers {
+                if let Some(error) = &failure {
+                    *reader.error.lock() =
+                        Some(Error::unavailable(error.what()).with_source(error.to_string()));
                 }
             }
         }
@@ -192,12 +191,13 @@ impl Queue {
         self.readers.entry(*id).or_default().push(reader.clone());
     }
 
-    /// Returns the readers of a run that has ended.
-    fn finish(&mut self, run: &Run) -> Vec<Arc<Reader>> {
+    /// Returns the readers of a run that has ended. Unless it `is_answered`, their next attempt needs no
+    /// thread either.
+    fn finish(&mut self, run: &Run, is_answered: bool) -> Vec<Arc<Reader>> {
         let mut readers = Vec::new();
         for (id, _) in run {
             let own = self.readers.remove(id).unwrap_or_default();
-            self.awaited.extend(own.first().map(|_| *id));
+            self.awaited.extend(own.first().filter(|_| is_answered).map(|_| *id));
             readers.extend(own);
         }
         self.awaited.drain(..self.awaited.len().saturating_sub(AWAITED_MAX));

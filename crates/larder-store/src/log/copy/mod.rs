@@ -80,8 +80,9 @@ pub(super) fn open(
     }
     let settings = copy.settings.local_bytes.map_or(settings, |bytes| settings.on_disk_of(bytes));
     let engine = Arc::new(super::open_engine(disk.clone(), settings, parts, Some(copied.clone()))?);
-    if !has_copy(disk.root()) {
-        copied.update(|_| {})?;
+    // Without a tail, only this directory will have the next writes.
+    if !has_copy(disk.root()) || tail.is_none() && copied.local().has_tail {
+        copied.update(|local| local.has_tail = false)?;
     }
     engine.change_format(|_| Version::Four)?;
     let parts = Arc::new(SenderParts::new(engine.clone(), copied, copy, tail));
@@ -138,7 +139,7 @@ impl LogCopy {
     }
 
     /// Reads and verifies every object that the copy needs. Sends damaged ones again if the disk has their
-    /// content.
+    /// content, and otherwise quarantines their chunks as a scrub does.
     pub fn verify(&self, pace: Pace<'_>) -> Result<Verified> {
         verify::verify(&self.parts, &self.sender, &self.evictor, pace)
     }
@@ -167,9 +168,9 @@ impl LogCopy {
         if self.parts.tail.is_some() {
             return Err(Error::unsupported("a drive with a database needs its copy"));
         }
-        let mut sender = self.sender.lock();
         let _pause = self.evictor.pause();
         verify::fetch_all(&self.parts, pace)?;
+        let mut sender = self.sender.lock();
         // In this order, a crash leaves a store that still has its copy.
         self.parts.engine.change_format(|_| Version::Three)?;
         sender.end();

@@ -207,7 +207,10 @@ impl Sender {
         // Cancelled work says nothing about the object store.
         if stop::check().is_ok() {
             let mut progress = self.parts.progress.lock();
-            progress.status.error = outcome.as_ref().err().map(ToString::to_string);
+            progress.status.error = outcome.as_ref().err().map(|error| match error.hint() {
+                Some(hint) => format!("{error}; {hint}"),
+                None => error.to_string(),
+            });
             progress.is_away = outcome.as_ref().is_err_and(|error| !error.kind().is_full());
         }
         outcome
@@ -275,9 +278,6 @@ impl Sender {
         // Before the marker, too: an outdated duplicate of a data directory must not stop the original.
         self.connect()?;
         let SenderParts { copied, copy, .. } = &*self.parts.clone();
-        if copied.local().has_tail {
-            copied.update(|local| local.has_tail = false)?;
-        }
         let next = owners::unique_generation(&copied.objects, self.last_generation)?;
         let owner = Owner { token: copied.local().token, host: copy.host.clone() };
         owners::claim(&copied.objects, self.last_generation, next, &owner)?;

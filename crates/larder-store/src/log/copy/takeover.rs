@@ -97,7 +97,8 @@ pub(super) fn prepare(
     let was_owner = found.is_some_and(|(_, owner)| is_own(copied, &owner));
     let is_kept = match &known {
         Some(known) if was_owner && copied.local().has_tail => {
-            is_intact(copied, parts)? && has_last_bytes(copied, known, tail)?
+            // A database that was lost has nothing that this disk lacks.
+            (tail.stop() == 0 || is_intact(copied, parts)?) && has_last_bytes(copied, known, tail)?
         }
         Some(_) => was_owner,
         None => true,

@@ -4,12 +4,14 @@ use super::evictor::Evictor;
 use super::parts::CopyRole;
 use super::sender::{Sender, SenderParts, Urgency};
 use super::upload::encoded_head;
-use crate::log::copied::state::{self, CopiedSegment};
+use crate::log::copied::state::{self, CopiedSegment, CopyState};
 use crate::log::copied::{in_parallel, owners};
 use crate::log::format::position::LogPosition;
-use crate::log::maintenance::access::Pace;
+use crate::log::maintenance::access::{Maintenance, Pace};
+use crate::log::maintenance::scrub::scrub_unread;
 use crate::log::record_reader::RecordReader;
-use larder_core::{ErrorKind, Result, existing};
+use crate::log::stats::ScrubStats;
+use larder_core::{ErrorKind, Result, chunker, existing};
 use parking_lot::Mutex;
 use std::ops::Range;
 
@@ -66,6 +68,7 @@ pub(super) fn verify(
                 .extend(existing(repair(parts, *number, segment, &verified.damaged))?.unwrap_or_default());
         }
     }
+    quarantine_lost(parts, &local.state, |name| verified.damaged.contains(name) && !repaired.contains(name))?;
     // A restore has to find its way to the newest state, too. A new state makes a new way.
     let newest = owners::newest_state(&copied.objects, local.state.entries.generation, None);
     let is_found = match newest {
@@ -79,6 +82,23 @@ pub(super) fn verify(
     verified.damaged.retain(|name| !repaired.contains(name));
     verified.repaired = repaired.len() as u64 + u64::from(!is_found);
     Ok(verified)
+}
+
+/// Quarantines the chunks that only lost pieces had. Otherwise they would count as stored, and neither an
+/// upload nor a device could bring them back.
+fn quarantine_lost(parts: &SenderParts, state: &CopyState, is_lost: impl Fn(&String) -> bool) -> Result<()> {
+    let mut ranges = Vec::new();
+    for (number, segment) in &state.segments {
+        for (_, piece) in segment.named_pieces(*number).filter(|(name, _)| is_lost(name)) {
+            // A chunk may begin in the piece before.
+            let start = piece.start.saturating_sub(2 * chunker::MAX_BYTES as u32);
+            ranges.push(LogPosition::new(*number, start)..LogPosition::new(*number, piece.end));
+        }
+    }
+    if ranges.is_empty() {
+        return Ok(());
+    }
+    scrub_unread(&Maintenance::begin(&parts.engine), &ranges, &mut ScrubStats::default(), &mut |_| ())
 }
 
 /// Sends the objects of a segment that are in `damaged` again, if the disk has them. Returns their names.

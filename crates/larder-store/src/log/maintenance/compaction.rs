@@ -125,7 +125,7 @@ fn compact(
             }
             log.checkpoint_after(number)?;
             // A move that does not fit would only take the last space of the disk.
-            if used > log.reserve.bytes_for_moves()? {
+            if used > room_for_move(log, number, size)? {
                 return Ok(());
             }
             move_live(log, number, oldest, pace)?.or_else(|| {
@@ -145,6 +145,14 @@ fn compact(
     collected.segment_bytes += size;
     collected.moved_bytes += moved;
     Ok(())
+}
+
+/// Returns the bytes that a move out of segment `number` may take. One that is evicted gives back little, so
+/// it must leave the reserve alone.
+fn room_for_move(log: &Maintenance<'_>, number: u32, size: u64) -> Result<u64> {
+    let is_evicted =
+        log.segments.removable_before().is_some() && log.segments.occupied_bytes(number) < size / 2;
+    if is_evicted { log.reserve.available_bytes() } else { log.reserve.bytes_for_moves() }
 }
 
 /// Returns the approximate number of live bytes in segment `number`, or `None` if it is damaged or cannot

@@ -139,8 +139,9 @@ fn scrub_segment(
     Ok(())
 }
 
-/// Checks the chunks that the index locates in ranges without a readable header.
-fn scrub_unread(
+/// Checks the chunks that the index locates in ranges that are damaged: quarantines those that cannot be
+/// read, and stores the others again.
+pub(crate) fn scrub_unread(
     log: &Maintenance<'_>,
     unread: &[Range<LogPosition>],
     scrubbed: &mut ScrubStats,

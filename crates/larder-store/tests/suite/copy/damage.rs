@@ -190,6 +190,52 @@ fn a_hole_is_never_sent_in_place_of_a_damaged_object() {
 }
 
 #[test]
+fn an_upload_brings_back_what_the_copy_has_lost() {
+    let (machine, store, drive) = copied();
+    evict(&store);
+    machine.objects.remove(&machine.objects.names("log/")[1]).expect("the object exists");
+    copy(&store).verify(&mut |_| ()).expect("the copy is read");
+    assert!(store.has_quarantined().expect("the index is read"));
+    fill(&store, 0..14);
+    evict(&store);
+    assert_eq!(files(&store), drive);
+}
+
+#[test]
+fn a_reader_learns_nothing_about_the_bucket() {
+    let (machine, store, _) = copied();
+    evict(&store);
+    machine.objects.set_hook(|_, _| Err(larder_core::Error::denied("bucket family").advise("check its key")));
+    let (sender, receiver) = std::sync::mpsc::channel();
+    // The second time, too, no thread has to wait.
+    for sender in [sender.clone(), sender] {
+        let then = Box::new(move |outcome| drop(sender.send(outcome)));
+        assert!(store.fetch(&[id(3)], then).is_none());
+        let fetched = receiver.recv().expect("the fetch ends");
+        for outcome in [fetched, store.get(&id(3)).map(drop)] {
+            let error = outcome.expect_err("the bucket refuses");
+            assert_eq!((error.kind(), error.hint()), (ErrorKind::Unavailable, Some("try again later")));
+            assert!(!error.what().contains("family") && error.to_string().contains("family"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn writes_go_on_and_are_sent_while_a_store_leaves_its_copy() {
+    let (_machine, store, mut drive) = copied();
+    evict(&store);
+    let mut seed = 100;
+    let mut meanwhile = |_| {
+        drive.extend(fill(&store, seed..seed + 3));
+        seed += 3;
+        assert_eq!(evict(&store), 0);
+    };
+    copy(&store).leave(&mut meanwhile).expect("everything is fetched");
+    assert!(seed > 100);
+    assert_whole(&store, &drive);
+}
+
+#[test]
 fn damage_on_the_disk_does_not_replace_good_bytes_in_the_copy() {
     let machine = Machine::new();
     let store = machine.open();

@@ -342,3 +342,28 @@ fn old_rows_are_not_mixed_into_a_drive_that_was_restored() {
     assert!(take_over(&machine.other(), &database, i64::MAX).is_err());
     assert_whole(&take_over(&restored, &database, i64::MAX).expect("it has the drive"), &drive);
 }
+
+#[test]
+fn the_last_owner_keeps_its_writes_if_the_database_is_lost() {
+    let mut machine = Machine::new();
+    let store = take_over(&machine, &Arc::default(), i64::MAX).expect("the owner starts");
+    let drive = fill(&store, 3..5);
+    store.sync().expect("the files are stored");
+    // It ends without closing its store, and its machine starts again.
+    let superblock = std::fs::read(machine.folder.join("superblock")).expect("there is a superblock");
+    drop(store);
+    std::fs::write(machine.folder.join("superblock"), superblock).expect("the superblock is written");
+    machine.reboot();
+    assert_whole(&take_over(&machine, &Arc::default(), i64::MAX).expect("the owner starts"), &drive);
+}
+
+#[test]
+fn writes_without_the_database_are_never_overwritten() {
+    let machine = Machine::new();
+    let database = Arc::default();
+    drop(take_over(&machine, &database, i64::MAX).expect("the owner starts"));
+    let drive = fill(&machine.open(), 3..5);
+    let _next = take_over(&machine.other(), &database, i64::MAX).expect("the next owner starts");
+    assert!(standby(&machine).follow().is_err());
+    assert_eq!(files(&machine.open()), drive);
+}
