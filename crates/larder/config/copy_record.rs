@@ -132,7 +132,6 @@ impl CopyRecord {
             drive_bytes: self.numbers.drive_bytes.unwrap_or(usual.drive_bytes),
             local_bytes: self.numbers.local_bytes.filter(|bytes| *bytes < u64::MAX),
             files: FILES.map(str::to_owned).to_vec(),
-            ..usual
         };
         let clock = Clock::system();
         let parts = CopyParts {

@@ -134,7 +134,7 @@ mod tests {
     fn the_checker_rejects_known_anomalies() {
         let first = (Write(1), 1, 2);
         let swaps = [2, 3].map(|new| (Swap { old: 1, new }, 3, 9));
-        let anomalies: [(&str, &[(Effect, u64, u64)]); 8] = [
+        let anomalies: [(&str, &[_]); 8] = [
             ("a lost write", &[first, (Read(EMPTY), 3, 4)]),
             ("a stale read", &[first, (Write(2), 3, 4), (Read(1), 5, 6)]),
             ("a value that no call wrote", &[first, (Read(7), 3, 4)]),

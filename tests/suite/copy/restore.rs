@@ -9,7 +9,6 @@ use crate::support::{free_port, lacking, process, skip, soon};
 use larder_testkit::Random;
 use larder_testkit::bucket::Bucket;
 use serde_json::json;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 #[test]
 fn users_links_and_devices_outlive_their_machine() {
@@ -82,8 +81,8 @@ fn a_view_of_the_past_changes_nothing_in_the_copy() {
     let server = home.start();
     put(&mut server.client(), "letter", b"first");
     copy(&home, "send");
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set");
-    let then = jiff::Timestamp::from_nanosecond(now.as_nanos() as i128).expect("it is a time").to_string();
+    let now = larder_drive::Clock::system().now();
+    let then = jiff::Timestamp::from_nanosecond(now.0.into()).expect("it is a time").to_string();
     put(&mut server.client(), "letter", b"second");
     copy(&home, "send");
 
