@@ -28,7 +28,7 @@ use registers::Registers;
 use run::{Run, client};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use world::World;
 
 /// The default of `LARDER_CLUSTER_SECONDS`. With the start and the checks, the job takes ten minutes.
@@ -102,16 +102,28 @@ impl Job<'_> {
                 Fault::Engine(fault) => {
                     let length_ms = *random.one_of(&OUTAGES_MS);
                     fault.inject(world, self.run, length_ms);
-                    let mended = Instant::now();
-                    self.registers.client("the balancer", self.address).write_at_last();
-                    let took = mended.elapsed();
+                    let took = self.time_to_write();
                     println!("        for {} s; a write is acknowledged {took:.1?} later", length_ms / 1000);
+                }
+                Fault::Restarts => {
+                    faults::restart_servers(world, self.run, random);
+                    println!(
+                        "        a write is acknowledged {:.1?} after the last one",
+                        self.time_to_write()
+                    );
                 }
             }
             self.archive.finish(unfinished);
         }
         println!("most at one owner: {EXERCISED:?} = {counted:?}");
         assert!(!counted.contains(&0) || !self.run.goes_on_after(0), "the copy was not used");
+    }
+
+    /// Returns the time until a write is acknowledged.
+    fn time_to_write(&self) -> Duration {
+        let started = Instant::now();
+        self.registers.client("the balancer", self.address).write_at_last();
+        started.elapsed()
     }
 
     /// Checks that the server at `address` has all that was acknowledged.

@@ -4,6 +4,7 @@ use super::registers::Registers;
 use super::run::Run;
 use super::world::World;
 use crate::support::process::signal;
+use larder_testkit::Random;
 use std::time::{Duration, Instant};
 
 /// What fails, and how.
@@ -11,6 +12,8 @@ use std::time::{Duration, Instant};
 pub enum Fault {
     Owner(OwnerFault),
     Engine(EngineFault),
+    /// See [`restart_servers`].
+    Restarts,
 }
 
 /// A fault that lasts until the other server has acknowledged a write.
@@ -45,7 +48,8 @@ pub enum EngineFault {
 }
 
 /// All faults.
-pub const FAULTS: [Fault; 15] = [
+pub const FAULTS: [Fault; 16] = [
+    Fault::Restarts,
     Fault::Owner(OwnerFault::Killed),
     Fault::Owner(OwnerFault::Lost),
     Fault::Owner(OwnerFault::LostBeforeSending),
@@ -65,6 +69,23 @@ pub const FAULTS: [Fault; 15] = [
 
 /// How long the bucket is away before an owner is lost.
 const UNSENT_MS: u64 = 4000;
+
+/// How often servers are killed in a row.
+const RESTARTS: usize = 8;
+/// The longest life of such a server: about as long as a take-over.
+const LIFE_MS: u64 = 1200;
+
+/// Kills both servers again and again, and starts them at once. The last owner takes over from itself without
+/// a wait, so it also dies in the middle of that.
+pub fn restart_servers(world: &mut World, run: &Run, random: &mut Random) {
+    for _ in 0..RESTARTS {
+        run.goes_on_after(random.below(LIFE_MS));
+        for machine in &mut world.machines {
+            machine.server = None;
+            machine.server = Some(machine.place.spawn());
+        }
+    }
+}
 
 impl OwnerFault {
     /// Lets the owner fail. Returns the time until the other server has acknowledged a write.
