@@ -29,6 +29,7 @@ pub mod time;
 
 pub use byte_size::ByteSize;
 pub use chunker::Chunker;
+pub use encoding::piece_cipher::PieceCipher;
 pub use encoding::sealer::Sealer;
 pub use encoding::{hex, name_text, percent};
 pub use entry::{AHEAD_MAX_NS, NodeTimes, OutboxEntry, QueuedEntry, STEPS_MAX};

@@ -15,7 +15,7 @@ pub const ROOM_CHUNK_BYTES: u32 = 64 << 10;
 /// The longest body with a piece, in bytes. Source: the default of `client_max_body_size` in nginx.
 pub const ROOM_PIECE_MAX_BYTES: u64 = 1 << 20;
 /// The bytes that sealing adds to a piece: a nonce of 24, and a tag of 16.
-pub const ROOM_SEAL_BYTES: u64 = 40;
+pub const ROOM_SEAL_BYTES: u64 = larder_core::PieceCipher::ADDED_BYTES as u64;
 /// The most entries in the list of an offer.
 pub const ROOM_FILES_MAX: usize = 100_000;
 /// The error of a transfer whose sender was away for too long. The same offer lets it go on.

@@ -3,4 +3,5 @@
 pub mod hex;
 pub mod name_text;
 pub mod percent;
+pub(crate) mod piece_cipher;
 pub(crate) mod sealer;

@@ -22,8 +22,6 @@ pub struct Sealer {
 impl Sealer {
     /// The number of bytes that [`Sealer::seal_bytes`] adds: the nonce and the tag.
     pub const ADDED_BYTES: usize = NONCE_BYTES + TAG_BYTES;
-    /// The length of the nonce, with which sealed bytes begin.
-    pub const NONCE_BYTES: usize = NONCE_BYTES;
 
     /// Creates a sealer with a secret key.
     pub fn new(key: &[u8; KEY_BYTES]) -> Self {
@@ -51,21 +49,10 @@ impl Sealer {
         let mut sealed = Vec::with_capacity(plain.len() + Self::ADDED_BYTES);
         sealed.extend_from_slice(nonce);
         sealed.extend_from_slice(plain);
-        sealed.extend_from_slice(&[0; TAG_BYTES]);
-        self.seal_in_place(context, &mut sealed);
+        let body = &mut sealed[NONCE_BYTES..];
+        let tag = self.cipher.encrypt_inout_detached(nonce.into(), context.as_bytes(), body.into());
+        sealed.extend_from_slice(&tag.expect("such values are far below 256 GiB"));
         sealed
-    }
-
-    /// Seals without a copy and without a hash, for large amounts. `buffer` has [`Sealer::NONCE_BYTES`]
-    /// random bytes, the plain bytes, and room for the tag.
-    ///
-    /// # Panics
-    /// If it is shorter than [`Sealer::ADDED_BYTES`].
-    pub fn seal_in_place(&self, context: &str, buffer: &mut [u8]) {
-        let (nonce, rest) = buffer.split_first_chunk_mut::<NONCE_BYTES>().expect("there is a nonce");
-        let (body, room) = rest.split_last_chunk_mut::<TAG_BYTES>().expect("there is room for the tag");
-        let tag = self.cipher.encrypt_inout_detached((&*nonce).into(), context.as_bytes(), body.into());
-        room.copy_from_slice(&tag.expect("such values are far below 256 GiB"));
     }
 
     /// Returns the bytes that were sealed for `context`, or `None` if `text` is anything else.
@@ -75,21 +62,14 @@ impl Sealer {
 
     /// Does the same as [`Sealer::open`] for the result of [`Sealer::seal_bytes`].
     pub fn open_bytes(&self, context: &str, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
-        self.open_in_place(context, &mut sealed)?;
+        let (nonce, rest) = sealed.split_first_chunk_mut::<NONCE_BYTES>()?;
+        let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>()?;
+        self.cipher
+            .decrypt_inout_detached((&*nonce).into(), context.as_bytes(), body.into(), (&*tag).into())
+            .ok()?;
         sealed.truncate(sealed.len() - TAG_BYTES);
         sealed.drain(..NONCE_BYTES);
         Some(sealed)
-    }
-
-    /// Does the same as [`Sealer::open_bytes`] without a copy. The plain bytes are a part of `sealed`.
-    pub fn open_in_place<'a>(&self, context: &str, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
-        let (nonce, rest) = sealed.split_first_chunk_mut::<NONCE_BYTES>()?;
-        let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>()?;
-        let context = context.as_bytes();
-        self.cipher
-            .decrypt_inout_detached((&*nonce).into(), context, (&mut *body).into(), (&*tag).into())
-            .ok()?;
-        Some(body)
     }
 }
 

@@ -1,9 +1,8 @@
 //! The code of a room, and the keys and signatures that come from it. Only the proof may reach the server.
 //! Source: `docs/design/room-keys.md`.
 
-use super::cipher::PieceCipher;
 use argon2::{Algorithm, Argon2, Params, Version};
-use larder_core::{Error, Result, hex};
+use larder_core::{Error, PieceCipher, Result, hex};
 use larder_messages::RoomFile;
 use std::fmt;
 use std::str::FromStr;

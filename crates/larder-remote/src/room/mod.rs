@@ -7,7 +7,6 @@
 //! - `sender` offers what `outgoing` reads. `receiver` accepts what `incoming` stores. `layout` says where
 //!   each file is in the content.
 
-mod cipher;
 mod code;
 mod incoming;
 mod layout;

@@ -3,7 +3,6 @@
 //!
 //! See `docs/decisions/0540-a-sender-stays-until-one-receiver-has-everything.md`.
 
-use super::cipher::SALT_BYTES;
 use super::code::{RoomCode, Statement, piece_context};
 use super::outgoing::SentFiles;
 use super::participant::{
@@ -13,7 +12,7 @@ use super::participant::{
 use crate::ApiClient;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Method, header};
-use larder_core::{Error, ErrorKind, Result, hex};
+use larder_core::{Error, ErrorKind, PieceCipher, Result, hex};
 use larder_messages::{
     ROOM_CHUNK_BYTES, ROOM_NO_ACTIVITY, RoomOffer, RoomPieces, RoomReport, RoomStatus, RoomTransfer,
 };
@@ -386,7 +385,7 @@ impl Sender<'_> {
         let body = on_disk(move || {
             let length = (range.end - range.start) as usize;
             let mut body = vec![0; length + pieces.seal_bytes() as usize];
-            let (salt, rest) = body.split_at_mut(if sealed { SALT_BYTES } else { 0 });
+            let (salt, rest) = body.split_at_mut(if sealed { PieceCipher::SALT_BYTES } else { 0 });
             content.read(range.start, &mut rest[..length])?;
             if sealed {
                 random(salt);

@@ -1,17 +1,17 @@
 //! Encrypts objects in frames, so that a part of one can be read and verified alone.
 //!
-//! An object is a row of frames. Each has 64 KiB of plain bytes, the last one fewer, sealed by [`Sealer`].
-//! The context of a frame is the name of the object, its plain length and the number of the frame. So the
-//! store can neither change, cut nor exchange objects unnoticed.
+//! An object is a row of frames. Each has 64 KiB of plain bytes, the last one fewer, sealed by
+//! [`PieceCipher`]. The context of a frame is the name of the object, its plain length and the number of the
+//! frame. So the store can neither change, cut nor exchange objects unnoticed.
 
 use super::engines::Objects;
-use larder_core::{Error, ErrorKind, Result, Sealer};
+use larder_core::{Error, ErrorKind, PieceCipher, Result};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 
 const FRAME_BYTES: usize = 64 << 10;
-const SEALED_FRAME_BYTES: usize = FRAME_BYTES + Sealer::ADDED_BYTES;
+const SEALED_FRAME_BYTES: usize = FRAME_BYTES + PieceCipher::ADDED_BYTES;
 
 /// The requests to the object store since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,15 +33,15 @@ pub struct Traffic {
 /// An object store whose objects are encrypted.
 pub(crate) struct SealedObjects {
     objects: Arc<dyn Objects>,
-    sealer: Sealer,
+    cipher: PieceCipher,
     random: fn(&mut [u8]),
     traffic: Mutex<Traffic>,
 }
 
 impl SealedObjects {
     pub(crate) fn new(objects: Arc<dyn Objects>, key: &[u8; 32], random: fn(&mut [u8])) -> Self {
-        let sealer = Sealer::new(&blake3::derive_key("larder 2026 copy of the log", key));
-        Self { objects, sealer, random, traffic: Mutex::default() }
+        let cipher = PieceCipher(blake3::derive_key("larder 2026 copy of the log", key));
+        Self { objects, cipher, random, traffic: Mutex::default() }
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
@@ -49,8 +49,8 @@ impl SealedObjects {
     }
 
     /// Returns bytes that no other call returns.
-    pub(crate) fn random_bytes(&self) -> [u8; Sealer::NONCE_BYTES] {
-        let mut bytes = [0; Sealer::NONCE_BYTES];
+    pub(crate) fn random_bytes(&self) -> [u8; PieceCipher::SALT_BYTES] {
+        let mut bytes = [0; PieceCipher::SALT_BYTES];
         (self.random)(&mut bytes);
         bytes
     }
@@ -94,7 +94,7 @@ impl SealedObjects {
     pub(crate) fn part(&self, name: &str, len: usize, part: Range<usize>) -> Result<Vec<u8>> {
         let first = part.start / FRAME_BYTES;
         let frames = part.end.div_ceil(FRAME_BYTES);
-        let end = (frames * FRAME_BYTES).min(len) + frames * Sealer::ADDED_BYTES;
+        let end = (frames * FRAME_BYTES).min(len) + frames * PieceCipher::ADDED_BYTES;
         let range = (first * SEALED_FRAME_BYTES) as u64..end as u64;
         let wanted = part.start - first * FRAME_BYTES..part.end - first * FRAME_BYTES;
         let found = self.receive(name, Some(range), |sealed| {
@@ -110,17 +110,17 @@ impl SealedObjects {
     /// Returns the frames of `plain`.
     pub(crate) fn seal(&self, name: &str, plain: &[u8]) -> Vec<u8> {
         let frames = plain.len().div_ceil(FRAME_BYTES).max(1);
-        let mut sealed = Vec::with_capacity(plain.len() + frames * Sealer::ADDED_BYTES);
+        let mut sealed = Vec::with_capacity(plain.len() + frames * PieceCipher::ADDED_BYTES);
         // The number of the frame takes the place of the first four bytes.
-        let mut nonce = self.random_bytes();
+        let mut salt = self.random_bytes();
         for frame in 0..frames {
             let start = sealed.len();
             let body = &plain[frame * FRAME_BYTES..plain.len().min((frame + 1) * FRAME_BYTES)];
-            nonce[..4].copy_from_slice(&(frame as u32).to_le_bytes());
-            sealed.extend_from_slice(&nonce);
+            salt[..4].copy_from_slice(&(frame as u32).to_le_bytes());
+            sealed.extend_from_slice(&salt);
             sealed.extend_from_slice(body);
-            sealed.resize(start + body.len() + Sealer::ADDED_BYTES, 0);
-            self.sealer.seal_in_place(&context(name, plain.len(), frame), &mut sealed[start..]);
+            sealed.resize(start + body.len() + PieceCipher::ADDED_BYTES, 0);
+            self.cipher.seal(&context(name, plain.len(), frame), &mut sealed[start..]);
         }
         sealed
     }
@@ -131,14 +131,14 @@ impl SealedObjects {
     /// `Corrupt` if `sealed` is anything else.
     pub(crate) fn open(&self, name: &str, sealed: Vec<u8>) -> Result<Vec<u8>> {
         let frames = sealed.len().div_ceil(SEALED_FRAME_BYTES).max(1);
-        let len = sealed.len().checked_sub(frames * Sealer::ADDED_BYTES).ok_or_else(|| damaged(name))?;
+        let len = sealed.len().checked_sub(frames * PieceCipher::ADDED_BYTES).ok_or_else(|| damaged(name))?;
         self.open_frames(name, len, 0, sealed)
     }
 
     fn open_frames(&self, name: &str, len: usize, first: usize, mut sealed: Vec<u8>) -> Result<Vec<u8>> {
         let mut plain = Vec::with_capacity(sealed.len());
         for (frame, bytes) in (first..).zip(sealed.chunks_mut(SEALED_FRAME_BYTES)) {
-            let body = self.sealer.open_in_place(&context(name, len, frame), bytes);
+            let body = self.cipher.open(&context(name, len, frame), bytes);
             plain.extend_from_slice(body.ok_or_else(|| damaged(name))?);
         }
         Ok(plain)

@@ -1,22 +1,30 @@
-//! Seals the pieces between two shells: 24 random bytes, the piece under AES-256-GCM, and its tag. The random
-//! bytes give each piece a key of its own, so no nonce can repeat under a key.
+//! Seals large amounts in pieces: 24 random bytes, the piece under AES-256-GCM, and its tag. The random bytes
+//! give each piece a key of its own, so no nonce can repeat under a key.
 //!
-//! [`larder_core::Sealer`] would take more time than all else that a shell does with a piece.
+//! [`crate::Sealer`] would take more time than all else that a room or a copy does with a piece.
 //! See `docs/design/room-keys.md`.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-/// The number of random bytes before a piece.
-pub(super) const SALT_BYTES: usize = 24;
-/// The length of the tag behind it. Source: RFC 5116 § 5.2.
+const SALT_BYTES: usize = 24;
+/// The length of the tag. Source: RFC 5116 § 5.2.
 const TAG_BYTES: usize = 16;
 
-/// The secret key of the pieces of a room.
-pub(super) struct PieceCipher(pub(super) [u8; 32]);
+/// A secret key for pieces.
+pub struct PieceCipher(pub [u8; 32]);
 
 impl PieceCipher {
-    /// Seals a piece for `context`. `buffer` has [`SALT_BYTES`] random bytes, the piece, and room for a tag.
-    pub(super) fn seal(&self, context: &str, buffer: &mut [u8]) {
+    /// The number of random bytes before a piece.
+    pub const SALT_BYTES: usize = SALT_BYTES;
+    /// The number of bytes that a seal adds to a piece.
+    pub const ADDED_BYTES: usize = SALT_BYTES + TAG_BYTES;
+
+    /// Seals a piece for `context`. `buffer` has [`PieceCipher::SALT_BYTES`] bytes that never repeat, the
+    /// piece, and room for a tag.
+    ///
+    /// # Panics
+    /// If it is shorter than [`PieceCipher::ADDED_BYTES`].
+    pub fn seal(&self, context: &str, buffer: &mut [u8]) {
         let (salt, rest) = buffer.split_at_mut(SALT_BYTES);
         let (piece, room) = rest.split_at_mut(rest.len() - TAG_BYTES);
         let tag = self.key(salt).seal_in_place_separate_tag(nonce(), Aad::from(context), piece);
@@ -24,7 +32,7 @@ impl PieceCipher {
     }
 
     /// Returns the piece that was sealed for `context`, or `None` if `sealed` is anything else.
-    pub(super) fn open<'a>(&self, context: &str, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
+    pub fn open<'a>(&self, context: &str, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
         let (salt, rest) = sealed.split_at_mut_checked(SALT_BYTES)?;
         self.key(salt).open_in_place(nonce(), Aad::from(context), rest).ok().map(|piece| &*piece)
     }
@@ -52,7 +60,7 @@ mod tests {
             cipher.seal("id/0", &mut buffer);
             buffer
         });
-        assert_eq!(sealed.len() as u64, 7 + larder_messages::ROOM_SEAL_BYTES);
+        assert_eq!(sealed.len(), 7 + 40);
         assert_ne!(sealed[SALT_BYTES..][..7], other[SALT_BYTES..][..7]);
         assert_eq!(cipher.open("id/0", &mut sealed.clone()), Some(&b"a piece"[..]));
         assert_eq!(cipher.open("id/15", &mut sealed.clone()), None);
