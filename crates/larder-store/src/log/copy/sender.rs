@@ -348,7 +348,10 @@ impl Sender {
         }
         let Some(index) = &self.draft.state.index else { return true };
         let grown = self.parts.bytes_since(index.complete_to);
+        // To replay a segment of small files, a restore would have to fetch all of it.
+        let mut replayed = self.draft.state.segments.range(index.complete_to.segment()..);
         self.is_index_wanted
+            || replayed.any(|(_, segment)| segment.is_finished && segment.head.is_none())
             || INDEX_DUE
                 .iter()
                 .any(|(bytes, ns)| grown >= *bytes && (*ns == 0 || has_passed(index.time, *ns, now)))

@@ -287,3 +287,20 @@ fn an_index_that_fails_to_be_sent_leaves_no_objects_behind() {
     });
     assert_eq!(attempts, Some(machine.objects.names("file/").len()));
 }
+
+#[test]
+fn a_restore_fetches_no_segment_of_small_files_but_the_last() {
+    let machine = Machine::new();
+    let store = machine.open();
+    let mut drive = Files::new();
+    // These seeds give short chunks.
+    for seed in (0..600).map(|number| number * 8) {
+        drive.extend(fill(&store, seed..seed + 1));
+        copy(&store).tend().expect("what is due is sent");
+    }
+    flush(&store);
+    let other = machine.other();
+    let restored = other.restore();
+    assert!(other.occupied_bytes() < machine.occupied_bytes() / 5);
+    assert_eq!(files(&restored), drive);
+}
