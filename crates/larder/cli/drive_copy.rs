@@ -25,7 +25,7 @@ pub enum CopyCommand {
     Verify,
     /// Try a restore from the bucket, while the server goes on
     Drill,
-    /// Free the disk of all that can be fetched from the bucket again
+    /// Free the disk of what the bucket has, except for the newest 256 MiB or less
     Evict,
     /// Delete in the bucket what is older than --copy-keep
     Prune {
@@ -63,7 +63,9 @@ impl CopyCommand {
             Self::Status | Self::Send => context.show(&answer, |copy| described(&copy)),
             Self::Verify => context.show(&answer, verified),
             Self::Drill => context.show(&answer, drilled),
-            Self::Evict => changed(|done| format!("Evicted  {}\n", size(done.evicted_bytes))),
+            Self::Evict => changed(|done| {
+                format!("Evicted  {}; the newest part of the drive always stays\n", size(done.evicted_bytes))
+            }),
             Self::Prune { .. } => {
                 changed(|done| format!("Deleted  {}\n", count(done.deleted_objects, "object")))
             }
@@ -87,7 +89,9 @@ fn confirm_stop(context: &CliContext) -> Result<()> {
     let copy: CopyAnswer =
         decoded(&progress::ask(&store, ControlRequest::Copy { request: CopyRequest::Status })?)?;
     let what = format!("the drive in {} would have no copy any more", store.data.display());
-    if copy.role == Role::View || prompt::confirm(&format!("Then {what}. Go on? [y/N] "))? {
+    if copy.role == Role::View
+        || prompt::confirm(&format!("Fetch everything and end the copy? Then {what}. [y/N] "))?
+    {
         return Ok(());
     }
     Err(Error::invalid(what).advise("`--yes` ends the copy"))
@@ -112,6 +116,7 @@ pub fn summary(copy: &CopyAnswer) -> String {
         _ if copy.unsent_bytes == 0 => "up to date".to_owned(),
         // The data directory does not record each small object that was sent.
         Role::Unknown => format!("not compared with the bucket yet: up to {unsent} not sent"),
+        Role::Owner if copy.late_s <= copy.lag_s => format!("{unsent} not sent yet"),
         Role::Owner => format!("{} late: {unsent} not sent", duration(copy.late_s)),
     };
     copy.error.iter().fold(state, |state, error| format!("{state}: {error}"))
@@ -120,7 +125,7 @@ pub fn summary(copy: &CopyAnswer) -> String {
 /// Says in one line what a copy holds and costs.
 pub fn size_and_cost(copy: &CopyAnswer) -> String {
     let stored = size(copy.copied_bytes + copy.kept_bytes);
-    format!("{stored} in the bucket, about ${:.2} a month", copy.storage_usd + copy.requests_usd)
+    format!("{stored} in the bucket, up to ${:.2} a month", copy.storage_usd + copy.requests_usd)
 }
 
 fn described(copy: &CopyAnswer) -> String {

@@ -85,9 +85,20 @@ pub fn restore(
     let DriveCopy { mut record, parts: copy, .. } = CopyRecord { key, ..record }.connect()?;
     prepare_directory(data)?;
     let restored = copy::restore(data, &parts, &copy, how).map_err(|error| match error.kind() {
+        ErrorKind::Exists if data.join(KEY_FILE).exists() => {
+            Error::exists(format!("{} holds a drive already, whose copy was ended", data.display()))
+                .advise("remove `from` from the settings: that copy lacks all later changes")
+        }
         ErrorKind::Exists => occupied("holds a drive already"),
+        ErrorKind::NotFound if at.is_none() => {
+            error.about(&record.url).advise("use the URL that `larder copy status` has shown")
+        }
         _ => error.about(&record.url),
     })?;
+    if at.is_none() {
+        let as_of = time::local(&time::rfc3339(restored.as_of));
+        tracing::warn!(as_of, "drive restored; later changes are missing");
+    }
     record.view = at.map(|at| PastView { asked: at.to_owned(), as_of: time::rfc3339(restored.as_of) });
     record.save(data)
 }

@@ -101,8 +101,7 @@ impl Ready {
                 Some(key) => format!("Key      {key} (shown only now)"),
                 None => format!("Key      in {}", self.data.join(KEY_FILE).display()),
             });
-            lines
-                .push("         Keep it away from this machine: without it, the copy cannot be read.".into());
+            lines.push("         Keep it elsewhere, too: without it, no one can restore the drive.".into());
         }
         lines
     }
