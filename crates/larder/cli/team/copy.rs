@@ -20,7 +20,7 @@ use larder_team::Scopes;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Copy files to or from a project, or manage the drive's copy in a bucket
+/// Copy files to or from a project; manage the copy in a bucket
 ///
 /// After an interruption, the same command copies only what is missing. The commands below are about the
 /// drive's copy in a bucket: write ./status for a file with such a name.
