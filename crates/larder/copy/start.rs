@@ -125,7 +125,7 @@ fn known_key(data: &Path, config: &CopyConfig, earlier: Option<&CopyRecord>) -> 
     }
 }
 
-/// Returns the settings that were given, with those of the last start where there are none.
+/// Returns the settings of the copy. A setting that is not given keeps its value from the last start.
 fn record(
     url: String,
     key: [u8; 32],

@@ -156,7 +156,7 @@ impl HttpServer {
     }
 }
 
-/// Returns what enforces the saved limits of bandwidth, and those of the settings.
+/// Returns the bandwidth limiter, with the saved limits and the configured ones.
 fn limiter(http: &ServerSettings, drive: &Drive, team: &Team) -> Result<Arc<Limiter>> {
     let all = LimitTable::saved(drive.catalog())?;
     let saved = all.without_gone(team)?;

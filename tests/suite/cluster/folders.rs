@@ -179,7 +179,7 @@ impl Folder {
     }
 }
 
-/// Returns the files in a folder, without those of the programs that synchronise it. Returns `None` if one
+/// Returns the files in a folder, except the state files of sync clients. Returns `None` if one
 /// changes meanwhile.
 fn files_in(folder: &Path) -> Option<Files> {
     let files = names(folder).into_iter().filter(|name| !name.starts_with('.')).map(|name| {
