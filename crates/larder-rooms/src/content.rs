@@ -3,7 +3,7 @@
 
 use crate::participant::must_be_accepted;
 use crate::relay::{Checksums, Slot, StoredContent};
-use crate::room::Room;
+use crate::room::{Room, no_transfer};
 use crate::transfer::Transfer;
 use crate::{MediaTypes, Participant};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// The most bytes that a reader gets at a time. Even a slow line takes that many within the timeout.
 const STEP_MAX_BYTES: u64 = 128 << 10;
@@ -30,12 +30,17 @@ pub struct Content {
     /// What is left to read.
     range: Range<u64>,
     wake: Arc<Notify>,
+    updates: watch::Receiver<()>,
+    /// True if it waits for a transfer that a timeout has ended.
+    outlasts_timeouts: bool,
 }
 
 /// What a reader does next.
 enum Step {
     Return(Bytes),
     Wait,
+    /// Waits until the transfer may go on.
+    WaitForUpdate,
     Sleep(Duration),
     /// Reads the piece with this number and this range.
     Load(Arc<dyn StoredContent>, u64, Range<u64>),
@@ -59,7 +64,8 @@ impl Participant {
         self.read_in(&mut self.room.lock(), transfer_id, range)
     }
 
-    /// Begins to read all of the content, unless it is being read, or was read to its end.
+    /// Begins to read all of the content, unless it is being read, or was read to its end. If a timeout ends
+    /// the transfer, this reader waits, and goes on when the sender repeats its offer.
     ///
     /// # Errors
     /// Those of [`Participant::read`]; `Conflict` for a transfer that was accepted with sealed pieces.
@@ -69,10 +75,12 @@ impl Participant {
         if transfer.entry.sealed {
             return Err(Error::conflict("the transfer was accepted with sealed pieces"));
         }
-        if transfer.relay.has_readers() || transfer.has_ended() {
+        if transfer.updates.receiver_count() > 0 || transfer.has_ended() {
             return Ok(None);
         }
-        self.read_in(&mut room, transfer_id, 0..u64::MAX).map(Some)
+        let mut content = self.read_in(&mut room, transfer_id, 0..u64::MAX)?;
+        content.outlasts_timeouts = true;
+        Ok(Some(content))
     }
 
     /// Returns the checksums of a transfer, which its receiver computes.
@@ -83,9 +91,7 @@ impl Participant {
 
     fn read_in(&self, room: &mut Room, transfer_id: &str, range: Range<u64>) -> Result<Content> {
         let index = self.readable(room, transfer_id)?;
-        if !room.transfers[index].is_running() {
-            room.admit(&room.transfers[index].entry.sender_id)?;
-        }
+        room.admit_again(index)?;
         let now = room.now();
         let transfer = &mut room.transfers[index];
         let range = range.start..range.end.min(transfer.entry.pieces().content_bytes());
@@ -101,7 +107,8 @@ impl Participant {
         if !range.is_empty() && room.transfers[index].relay.position(&wake).is_none() {
             return Err(Error::conflict(ROOM_SENDER_LEFT));
         }
-        Ok(Content { receiver: self.clone(), transfer_id, range, wake })
+        let updates = room.transfers[index].updates.subscribe();
+        Ok(Content { receiver: self.clone(), transfer_id, range, wake, updates, outlasts_timeouts: false })
     }
 
     /// Checks that [`Participant::read`] is allowed, and changes nothing.
@@ -154,6 +161,7 @@ impl Content {
             match self.step()? {
                 Step::Return(bytes) => return Ok(Some(bytes)),
                 Step::Wait => self.wake.notified().await,
+                Step::WaitForUpdate => self.updated().await?,
                 Step::Sleep(wait) => tokio::time::sleep(wait).await,
                 Step::Load(stored, piece, range) => {
                     let read = stored.read(range.clone()).await;
@@ -172,27 +180,54 @@ impl Content {
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
-    pub async fn hash(&self) -> Result<Option<String>> {
+    pub async fn hash(&mut self) -> Result<Option<String>> {
         loop {
-            let mut updates = {
+            {
                 let room = self.receiver.room.lock();
-                let transfer = &room.transfers[room.find(&self.receiver.id, &self.transfer_id)?];
+                let transfer = &room.transfers[self.index(&room)?];
                 if !transfer.awaits_hash(room.now().tick)? {
                     return Ok(transfer.entry.file_hash.clone());
                 }
-                transfer.updates.subscribe()
-            };
-            // The next round notices a transfer that is gone.
-            let _ = updates.changed().await;
+            }
+            self.updated().await?;
         }
+    }
+
+    /// Returns true if the room has forgotten the transfer. A new one may have its id.
+    pub fn is_forgotten(&self) -> bool {
+        self.updates.has_changed().is_err()
+    }
+
+    async fn updated(&mut self) -> Result<()> {
+        self.updates.changed().await.map_err(|_| no_transfer())
+    }
+
+    fn index(&self, room: &Room) -> Result<usize> {
+        let index = room.find(&self.receiver.id, &self.transfer_id)?;
+        if self.is_forgotten() { Err(no_transfer()) } else { Ok(index) }
+    }
+
+    /// Becomes a reader again after a timeout, once the transfer goes on and the limits have a place for it.
+    fn rejoin(&self, room: &mut Room, index: usize) -> Result<Step> {
+        let transfer = &room.transfers[index];
+        if !self.outlasts_timeouts || (transfer.has_ended() && !transfer.has_lapsed) {
+            return Err(transfer.ended());
+        }
+        if !transfer.has_lapsed && room.admit_again(index).is_ok() {
+            let now = room.now().tick;
+            room.transfers[index].reading_began(now);
+            room.transfers[index].relay.add_reader(self.range.clone(), self.wake.clone());
+            room.update_all();
+        }
+        Ok(Step::WaitForUpdate)
     }
 
     fn step(&mut self) -> Result<Step> {
         let room = &mut *self.receiver.room.lock();
-        let index = room.find(&self.receiver.id, &self.transfer_id)?;
+        let index = self.index(room)?;
         let now = room.now();
         let transfer = &mut room.transfers[index];
-        let position = transfer.relay.position(&self.wake).ok_or_else(|| transfer.ended())?;
+        let Some(position) = transfer.relay.position(&self.wake) else { return self.rejoin(room, index) };
         let pieces = transfer.entry.pieces();
         if transfer.status() == RoomStatus::Paused {
             return Ok(Step::Wait);
@@ -221,7 +256,7 @@ impl Content {
 
     fn loaded(&self, piece: u64, length_bytes: u64, read: Result<Bytes>) -> Result<()> {
         let mut room = self.receiver.room.lock();
-        let index = room.find(&self.receiver.id, &self.transfer_id)?;
+        let index = self.index(&room)?;
         match read {
             Ok(bytes) if bytes.len() as u64 == length_bytes => return store(&mut room, index, piece, bytes),
             Ok(_) => room.transfers[index].fail("the file has changed".to_owned()),

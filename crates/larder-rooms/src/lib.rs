@@ -26,6 +26,7 @@ pub use content::{ArrivingPiece, Content};
 pub use media::MediaTypes;
 pub use participant::{Connection, Participant};
 pub use relay::{Checksums, StoredContent};
+pub use transfer::SILENCE_MAX;
 
 use larder_core::{Error, ErrorKind, Result, Timestamp, hex};
 use larder_gate::AccountCheck;

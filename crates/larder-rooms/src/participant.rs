@@ -286,8 +286,8 @@ impl Participant {
         let now = room.now().tick;
         let transfer = &room.transfers[index];
         must_be_accepted(transfer)?;
-        if !transfer.is_running() && !transfer.has_ended() {
-            room.admit(&transfer.entry.sender_id)?;
+        if !transfer.has_ended() {
+            room.admit_again(index)?;
         }
         room.transfers[index].set_paused(is_paused, now)?;
         Ok(announced(&mut room, index))
@@ -307,6 +307,9 @@ impl Participant {
     }
 
     /// Takes a report of the receiver, or an error of the sender.
+    ///
+    /// # Errors
+    /// `RateLimited` if the transfer did not count as running and would go on, and too many others run.
     pub fn report(&self, transfer_id: &str, report: &RoomReport) -> Result<RoomTransfer> {
         let signature = short("signature", &report.signature)?;
         let mut room = self.room.lock();
@@ -317,7 +320,7 @@ impl Participant {
             }
             None => self.as_receiver(&room, transfer_id)?,
         };
-        let transfer = &mut room.transfers[index];
+        let transfer = &room.transfers[index];
         if let Some(why) = &report.error {
             let is_sender = transfer.entry.sender_id == self.id;
             // What a browser has got stays completed.
@@ -328,6 +331,11 @@ impl Participant {
         }
         must_be_accepted(transfer)?;
         transfer.must_be_alive()?;
+        let is_last = report.verified || report.bytes_transferred >= Some(transfer.entry.file_size);
+        if !is_last && !transfer.has_ended() {
+            room.admit_again(index)?;
+        }
+        let transfer = &mut room.transfers[index];
         transfer.receiver_acted(now.tick);
         if report.verified {
             transfer.arrived(transfer.entry.file_size, now);

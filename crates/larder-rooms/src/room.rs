@@ -218,7 +218,7 @@ impl Room {
         self.person(participant).ok_or_else(not_joined)?;
         let found = self.index_of(&offer::plain_id(transfer_id));
         let found = found.filter(|index| self.transfers[*index].concerns(participant));
-        found.ok_or_else(|| Error::not_found("the transfer does not exist"))
+        found.ok_or_else(no_transfer)
     }
 
     pub(crate) fn index_of(&self, transfer_id: &str) -> Option<usize> {
@@ -244,6 +244,15 @@ impl Room {
             return Ok(());
         };
         Err(too_many(what).advise("try again when one has ended"))
+    }
+
+    /// Checks that a transfer counts as running, or that the limits have a place for it.
+    ///
+    /// # Errors
+    /// `RateLimited`.
+    pub(crate) fn admit_again(&self, index: usize) -> Result<()> {
+        let transfer = &self.transfers[index];
+        if transfer.is_running() { Ok(()) } else { self.admit(&transfer.entry.sender_id) }
     }
 
     /// Adds a transfer, and returns its index. The indexes of others may change.
@@ -275,7 +284,9 @@ impl Room {
     /// Applies the timeouts to a transfer, requests pieces, and sends the message that is due.
     pub(crate) fn update(&mut self, index: usize, now: Now) {
         let entry = &self.transfers[index].entry;
-        let receiver = entry.receiver_id.as_ref().is_some_and(|id| self.is_online(id));
+        let is_online = entry.receiver_id.as_ref().is_some_and(|id| self.is_online(id));
+        // A receiver who is back waits until the limits have a place.
+        let receiver = is_online && !self.transfers[index].has_ended() && self.admit_again(index).is_ok();
         let present = Presence { sender: self.is_online(&entry.sender_id), receiver };
         let transfer = &mut self.transfers[index];
         let due = transfer.update(present, now);
@@ -361,6 +372,10 @@ impl Room {
             self.host.senders.lock().remove(&self.id);
         }
     }
+}
+
+pub(crate) fn no_transfer() -> Error {
+    Error::not_found("the transfer does not exist")
 }
 
 /// Returns true if a transfer runs, or an offer for all can still be accepted.

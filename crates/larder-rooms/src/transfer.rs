@@ -22,6 +22,9 @@ const SENDER_GONE: Duration = Duration::from_secs(120);
 const REQUEST_AGAIN: Duration = Duration::from_secs(10);
 /// It is cancelled after this time without activity, if both ends are there and neither pauses.
 const NO_ACTIVITY: Duration = Duration::from_secs(30);
+/// A socket has to end after this time without a sign of life. A machine that sleeps closes none, and must
+/// count as gone before its transfers are cancelled for lack of activity. A pong has two thirds of this time.
+pub const SILENCE_MAX: Duration = NO_ACTIVITY.saturating_sub(Duration::from_secs(6));
 /// It fails if it is not accepted, or paused, for this time.
 const EXPIRY: Duration = Duration::from_secs(3600);
 
@@ -39,7 +42,7 @@ pub(crate) struct Transfer {
     pub(crate) news: Option<News>,
     /// True if a timeout has ended it, and not a person. The same offer then begins it again.
     pub(crate) has_lapsed: bool,
-    /// Wakes those who wait for its hash: after each update, and when it is dropped.
+    /// Wakes each [`crate::Content`] of it: after each update, and when it is dropped.
     pub(crate) updates: watch::Sender<()>,
     state: FileTransfer,
     meter: TransferMeter,
@@ -78,7 +81,7 @@ enum Wait {
     Other,
 }
 
-/// Which ends of a transfer have a socket.
+/// Which ends of a transfer have a socket. That of the receiver counts only if the transfer may run.
 #[derive(Clone, Copy)]
 pub(crate) struct Presence {
     pub(crate) sender: bool,
@@ -257,10 +260,11 @@ impl Transfer {
         self.cancel(why);
     }
 
-    /// Lets it fail, also if it is completed and not verified.
+    /// Lets it fail, also if it is completed and not verified, or if only a timeout has ended it.
     pub(crate) fn fail(&mut self, why: String) {
         self.relay.clear();
-        if self.status() == RoomStatus::Completed && !self.entry.verified {
+        let has_lapsed = std::mem::take(&mut self.has_lapsed);
+        if has_lapsed || (self.status() == RoomStatus::Completed && !self.entry.verified) {
             self.reset_state();
         }
         if !self.has_ended() {
@@ -358,7 +362,7 @@ impl Transfer {
             Wait::Other
         } else if !self.entry.accepted || self.status() == RoomStatus::Paused {
             Wait::Person
-        } else if self.sender_left_at.is_some() || is_receivers_turn {
+        } else if self.sender_left_at.is_some() || self.receiver_left_at.is_some() || is_receivers_turn {
             Wait::Other
         } else {
             Wait::Bytes

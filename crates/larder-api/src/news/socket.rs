@@ -152,6 +152,12 @@ impl Socket {
         Self { stream, heartbeat, beat_at: Instant::now() + heartbeat, silent_beats: 0, ended }
     }
 
+    /// Sends heartbeats so often that a silent client counts as gone after this time at the latest.
+    pub fn limit_silence(&mut self, silence_max: Duration) {
+        self.heartbeat = self.heartbeat.min(silence_max / SILENT_BEATS);
+        self.beat_at = Instant::now() + self.heartbeat;
+    }
+
     /// Sends a message. Returns the end of the session if the connection failed.
     pub async fn send(&mut self, message: Message) -> Result<(), End> {
         self.stream.send(message).await.map_err(|_| End::Gone)

@@ -1,5 +1,5 @@
 //! Receives a transfer into a folder of a project. The server reads the content in place of the receiver, who
-//! may leave meanwhile.
+//! may leave meanwhile. It waits for a sender who is away as long as the room lasts.
 //!
 //! Each file appears whole, and replaces nothing: a name that is taken gets a number. The last file appears
 //! only after the content was compared with the hash of its sender.
@@ -70,7 +70,7 @@ impl ProjectUser<'_> {
         // A browser computes the hash only for a receiver who verifies, and a shell waits only for that one.
         let accept = RoomAccept { verifies: true, ..accept.clone() };
         let transfer = receiver.accept(id, &accept).map_err(refused)?;
-        let Some(content) = receiver.read_alone(&transfer.transfer_id).map_err(refused)? else {
+        let Some(mut content) = receiver.read_alone(&transfer.transfer_id).map_err(refused)? else {
             return Ok(transfer);
         };
         let mut files = receiver.files(&transfer.transfer_id)?;
@@ -96,16 +96,19 @@ impl ProjectUser<'_> {
         });
         let id = transfer.transfer_id.clone();
         tokio::spawn(async move {
-            let error = save(writer, content, self.lane).await.err().map(|error| error.what().to_owned());
-            // It fails only for a transfer that has ended.
-            let _ = receiver
-                .report(&id, &RoomReport { verified: error.is_none(), error, ..RoomReport::default() });
+            let saved = save(writer, &mut content, self.lane).await;
+            let error = saved.err().map(|error| error.what().to_owned());
+            let report = RoomReport { verified: error.is_none(), error, ..RoomReport::default() };
+            if !content.is_forgotten() {
+                // It fails only for a transfer that has ended.
+                let _ = receiver.report(&id, &report);
+            }
         });
         Ok(transfer)
     }
 }
 
-async fn save(mut writer: Box<FileWriter>, mut content: Content, lane: Lane) -> Result<()> {
+async fn save(mut writer: Box<FileWriter>, content: &mut Content, lane: Lane) -> Result<()> {
     while writer.done < writer.files.len() {
         if writer.unwritten.is_empty() {
             let mut batch = Vec::with_capacity(BATCH_BYTES);

@@ -7,7 +7,7 @@ use larder_api::news::{End, Received, Socket, Upgrade, needs_socket};
 use larder_api::{Body, Failure};
 use larder_gate::Lane;
 use larder_messages::{ParticipantMessage, RoomMessage, RoomReject, RoomReport};
-use larder_rooms::Connection;
+use larder_rooms::{Connection, SILENCE_MAX};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +45,7 @@ async fn serve(
     call: Arc<ApiCall>,
     lane: Lane,
 ) -> Result<Infallible, End> {
+    socket.limit_silence(SILENCE_MAX);
     let mut next_at = Instant::now();
     loop {
         let received = tokio::select! {

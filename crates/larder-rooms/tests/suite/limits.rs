@@ -4,8 +4,8 @@ use crate::support::{PIECE, PROOF, ROOM, Server, file_of, kind, offer_of, take, 
 use futures_util::FutureExt;
 use larder_core::ErrorKind::{Exists, Invalid, NameTooLong, NotFound, RateLimited, TooLarge, Unsupported};
 use larder_gate::AccountCheck;
-use larder_messages::RoomStatus::{Cancelled, Failed};
-use larder_messages::{NewRoom, RoomAccept, RoomFile, RoomJoin, RoomOffer};
+use larder_messages::RoomStatus::{Cancelled, Completed, Failed, Paused, Pending};
+use larder_messages::{NewRoom, RoomAccept, RoomFile, RoomJoin, RoomOffer, RoomReport};
 use larder_policy::Rate;
 use larder_rooms::{RoomLimits, RoomUser};
 use larder_testkit::fuzz;
@@ -41,6 +41,28 @@ fn a_user_sends_five_at_a_time_and_a_room_has_ten() {
     guest.accept(&for_all);
     assert_eq!(kind(ben.acts.read(&of_anna[0], 0..5)), RateLimited);
     cleo.offer(to(&ben.id));
+}
+
+#[test]
+fn a_receiver_who_is_back_waits_for_a_place() {
+    let one_a_user = RoomLimits { user_transfers: 1, ..RoomLimits::default() };
+    for limits in [one_a_user, RoomLimits { room_transfers: 1, ..RoomLimits::default() }] {
+        let (server, anna, mut ben) = Server::with_two(limits);
+        ben.socket = None;
+        let [first, second, nearly_done] = [(); 3].map(|()| {
+            let id = ben.accept(&anna.offer(offer_of(5)));
+            server.pass_s(5);
+            id
+        });
+        ben.connect();
+        assert_eq!([&first, &second, &nearly_done].map(|id| ben.status(id)), [Pending, Paused, Paused]);
+        let report = |bytes| RoomReport { bytes_transferred: Some(bytes), ..RoomReport::default() };
+        assert_eq!(kind(ben.acts.report(&second, &report(1))), RateLimited);
+        assert_eq!(kind(ben.acts.set_paused(&second, false)), RateLimited);
+        assert_eq!(ben.acts.report(&nearly_done, &report(5)).expect("it needs no place").status, Completed);
+        ben.acts.cancel(&first).expect("it can be cancelled");
+        assert_eq!(ben.status(&second), Pending);
+    }
 }
 
 /// Max file size: 500MB (configurable). Chunk Size: 64KB (configurable).

@@ -145,7 +145,7 @@ fn a_reader_waits_for_a_hash_only_while_it_can_come() {
         assert_eq!(anna.serve(id, b"hello", &mut content), b"hello");
         content
     };
-    let [unsigned, content, withheld] = [&unsigned, &named, &withheld].map(|(_, id)| read(id));
+    let [mut unsigned, mut content, mut withheld] = [&unsigned, &named, &withheld].map(|(_, id)| read(id));
     assert!(matches!(unsigned.hash().now_or_never(), Some(Ok(None))));
     let mut hash = pin!(content.hash());
     assert!((&mut hash).now_or_never().is_none());

@@ -1,10 +1,10 @@
 //! States and timeouts. Comments quote the errors of the plan that older clients follow.
 
 use crate::support::{PIECE, ROOM, Server, file_of, kind, offer_of, take, user};
-use larder_core::ErrorKind::{Conflict, Exists, Invalid};
+use larder_core::ErrorKind::{Conflict, Exists, Invalid, NotFound};
 use larder_messages::RoomStatus::{Active, Cancelled, Completed, Failed, Paused, Pending, Rejected};
 use larder_messages::{RoomAccept, RoomMessage, RoomOffer, RoomReport};
-use larder_rooms::RoomLimits;
+use larder_rooms::{RoomLimits, SILENCE_MAX};
 use serde_json::json;
 
 fn failure(why: &str) -> RoomReport {
@@ -104,6 +104,66 @@ fn a_sender_who_stays_away_cancels_it() {
     anna.offer(RoomOffer { transfer_id: Some(offer_id), ..offer_of(file.len()) });
     got.extend(anna.serve(&id, &file, &mut ben.read_from(&id, got.len())));
     assert!(got == file);
+}
+
+#[test]
+fn an_end_that_sleeps_is_waited_for() {
+    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
+    let mut cleo = server.join(ROOM, None, None);
+    let relayed = ben.accept(&anna.offer(offer_of(5)));
+    let mut content = ben.read_from(&relayed, 0);
+    // As on the direct path, it reads no content.
+    let direct = cleo.accept(&ben.offer(offer_of(5)));
+    // The server notices them late, because its machine is busy.
+    server.pass_s(SILENCE_MAX.as_secs() + 3);
+    anna.socket = None;
+    cleo.socket = None;
+    server.pass_s(3);
+    server.pass_s(116);
+    for (id, status, sleeper) in [(&relayed, Pending, &anna), (&direct, Paused, &cleo)] {
+        assert_eq!((ben.status(id), ben.transfer(id).waiting_for), (status, Some(sleeper.id.clone())));
+    }
+    anna.connect();
+    cleo.connect();
+    assert_eq!(anna.serve(&relayed, b"hello", &mut content), b"hello");
+    assert_eq!((ben.status(&direct), ben.transfer(&direct).waiting_for), (Pending, None));
+}
+
+#[test]
+fn the_reader_for_a_project_outlasts_timeouts() {
+    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
+    let file = file_of(9 * PIECE);
+    let offer = RoomOffer { transfer_id: Some("ab".repeat(16)), ..offer_of(file.len()) };
+    let id = ben.accept(&anna.offer(offer.clone()));
+    let read_alone = || ben.acts.read_alone(&id).expect("it can be read");
+    let mut content = read_alone().expect("it is the first");
+    anna.answer(&id, &file);
+    let mut got = take(&mut content).expect("it goes on");
+    anna.socket = None;
+    server.pass_s(120);
+    assert_eq!((ben.status(&id), take(&mut content).ok()), (Cancelled, Some(Vec::new())));
+    anna.connect();
+    anna.offer(offer);
+    assert!(read_alone().is_none(), "nothing is saved twice");
+    got.extend(anna.serve(&id, &file, &mut content));
+    assert!(got == file);
+    assert_eq!(ben.status(&id), Completed);
+}
+
+#[test]
+fn the_reader_for_a_project_ends_with_its_transfer() {
+    let (server, anna, ben) = Server::with_two(RoomLimits::default());
+    let ids = [(); 3].map(|()| ben.accept(&anna.offer(offer_of(5))));
+    let readers = ids.each_ref().map(|id| ben.acts.read_alone(id).ok().flatten().expect("it is the first"));
+    server.pass_s(30);
+    let [cancelled, failed, replaced] = &ids;
+    ben.acts.cancel(cancelled).expect("it can be cancelled");
+    ben.acts.report(failed, &failure("the quota is full")).expect("it is taken");
+    ben.accept(replaced);
+    let ends = readers.map(|mut content| (kind(take(&mut content)), content.is_forgotten()));
+    assert_eq!(ends, [(Conflict, false), (Conflict, false), (NotFound, true)]);
+    anna.offer(RoomOffer { transfer_id: Some(ben.transfer(failed).offer_id), ..offer_of(5) });
+    assert_eq!(ben.transfer(failed).error.as_deref(), Some("the quota is full"));
 }
 
 /// 4. File system full → Fail gracefully, notify user

@@ -1,12 +1,14 @@
 //! Where rooms meet the drive: offers of a project's files, files that arrive in a project, and archives.
 
 use super::person::{Person, open_room, text};
-use super::{file_of, two};
+use super::{begin_download, file_of, two};
 use crate::people::team::add_user;
 use crate::support::http::{Client, JSON};
 use crate::support::server::Place;
-use crate::support::{lacking, process, skip, soon};
+use crate::support::{lacking, process, setting, skip, soon, within};
 use serde_json::{Value, json};
+use std::io::Read;
+use std::time::Duration;
 
 /// Accepts an offer, and returns the id of the transfer.
 fn accept(receiver: &mut Person, offer: &Value, body: Value) -> String {
@@ -113,6 +115,82 @@ fn files_arrive_in_a_project_and_replace_nothing() {
     assert_eq!([get("film%20(3)").status, get("trip%20(3)").status], [404, 404]);
     server.stop();
     place.assert_no_panic();
+}
+
+#[test]
+fn a_download_and_a_saved_folder_wait_for_their_sender() {
+    let place = Place::new();
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    let content = file_of(3_000_005);
+    let files = json!([{ "path": "a", "size": 5 }, { "path": "film", "size": 3_000_000 }]);
+    let trip = json!({
+        "transfer_id": "ab".repeat(16), "filename": "trip", "file_size": content.len(), "files": files,
+    });
+    let saved = accept(&mut anna, &ben.post("offer", trip.clone()), json!({ "project": "home" }));
+    for (first, piece) in [0, 15].into_iter().zip(content.chunks(15 << 16)) {
+        assert_eq!(ben.send(&format!("PUT {saved}/chunks/{first}"), &[], piece).status, 204);
+    }
+    let get = |path: &str| {
+        server.client().send("GET", &format!("/dav/home/{path}"), &[], b"").expect("the server answers")
+    };
+    assert!(soon(|| get("trip/a").status == 200));
+    let fetched = ben.offer_to(&mut anna, 5);
+    let mut download = begin_download(&anna, &fetched);
+
+    // A machine that sleeps closes nothing. The server needs 24 s to notice that, and gives up after 144 s.
+    let is_long = setting("LONG").is_some();
+    let _silent = is_long.then_some(ben.socket);
+    assert_eq!(once_set(&mut anna, &fetched, "waiting_for"), ben.id);
+    if is_long {
+        let mut shown = || anna.send(&format!("GET {fetched}/progress"), &[], b"").json();
+        assert!(!within(Duration::from_secs(100), || shown()["status"] != "pending"), "{}", shown());
+    }
+    let mut ben = Person::join(Client::anonymous(server.address()), &ben.token);
+    assert_eq!(ben.send(&format!("PUT {fetched}/chunks/0"), &[], b"hello").status, 204);
+    let mut got = [0; 5];
+    download.read_exact(&mut got).expect("the download is still open");
+    assert_eq!(&got, b"hello");
+
+    if is_long {
+        drop(ben.socket);
+        let mut shown = || anna.send(&format!("GET {saved}/progress"), &[], b"").json();
+        assert!(within(Duration::from_secs(240), || shown()["error"] == "the sender has left"));
+    }
+    let mut ben = Person::join(Client::anonymous(server.address()), &ben.token);
+    ben.post("offer", trip);
+    ben.serve(&content);
+    once_set(&mut anna, &saved, "verified");
+    assert!([get("trip/a").body, get("trip/film").body].concat() == content);
+    assert_eq!(get("trip%20(2)").status, 404);
+}
+
+/// File system full → Fail gracefully, notify user
+#[test]
+fn a_full_quota_is_said_at_both_ends() {
+    let place = Place::new();
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    let set_quota = |bytes: u64| {
+        let change = json!({ "quota": bytes }).to_string();
+        server.client().ok("PATCH", "/api/projects/home", &[JSON], change.as_bytes());
+    };
+    let offer = ben.post("offer", json!({ "filename": "a", "file_size": 5 }));
+    let into = json!({ "project": "home" });
+    set_quota(4);
+    assert_eq!(status(&mut anna, &format!("{}/accept", text(&offer, "transfer_id")), into.clone()), 507);
+
+    // It becomes full while the file is on its way.
+    set_quota(5);
+    let id = accept(&mut anna, &offer, into);
+    server.client().ok("PUT", "/dav/home/other", &[], b"1");
+    ben.serve(b"hello");
+    for person in [&mut anna, &mut ben] {
+        let mut news = std::iter::repeat_with(|| person.next("FILE_SHARE_PROGRESS")["transfer"].clone());
+        let failed = news.find(|transfer| transfer["status"] == "failed").expect("the messages never end");
+        assert!(text(&failed, "transfer_id") == id && text(&failed, "error").contains("quota"), "{failed}");
+    }
+    assert_eq!(server.client().send("GET", "/dav/home/a", &[], b"").expect("the server answers").status, 404);
 }
 
 #[test]
