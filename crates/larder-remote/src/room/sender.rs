@@ -10,6 +10,7 @@ use super::participant::{
     on_disk, run, transfer_path,
 };
 use crate::ApiClient;
+use crate::transfer::{CONTENT_DIGEST, content_digest};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Method, header};
 use larder_core::{Error, ErrorKind, PieceCipher, Result, hex};
@@ -135,6 +136,8 @@ struct Sender<'a> {
 struct Piece {
     path: String,
     body: Vec<u8>,
+    /// The hash of a body without a seal. A browser cannot check its download, so the server has to.
+    digest: Option<String>,
 }
 
 impl Sender<'_> {
@@ -355,10 +358,13 @@ impl Sender<'_> {
             .then(|request| self.read(content, request));
         pieces
             .try_for_each_concurrent(PIECES_AT_ONCE, async |piece| {
-                let Some(Piece { path, body }) = piece else { return Ok(()) };
-                let fields = [(header::CONTENT_TYPE, "application/octet-stream")];
+                let Some(Piece { path, body, digest }) = piece else { return Ok(()) };
+                let mut fields = vec![(header::CONTENT_TYPE, "application/octet-stream")];
+                fields.extend(digest.as_deref().map(|digest| (CONTENT_DIGEST, digest)));
                 match self.room.answer(self.room.ask(Method::PUT, &path, &fields, body).await?).await {
                     Ok(_) => self.room.moved(),
+                    // It has arrived damaged: the server asks for it again, or lets its transfer fail.
+                    Err(error) if error.kind() == ErrorKind::Invalid => {}
                     // The piece is not needed any more.
                     Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
                     Err(error) => return Err(self.room.outdated(error)),
@@ -382,7 +388,7 @@ impl Sender<'_> {
         let content = content.clone();
         let keys = self.room.keys.clone();
         let random = self.room.settings.random;
-        let body = on_disk(move || {
+        let read = on_disk(move || {
             let length = (range.end - range.start) as usize;
             let mut body = vec![0; length + pieces.seal_bytes() as usize];
             let (salt, rest) = body.split_at_mut(if sealed { PieceCipher::SALT_BYTES } else { 0 });
@@ -391,14 +397,14 @@ impl Sender<'_> {
                 random(salt);
                 keys.cipher.seal(&piece_context(&transfer.offer_id, first_chunk), &mut body);
             }
-            Ok(body)
+            Ok(((!sealed).then(|| content_digest(&body)), body))
         });
-        let body = body.await?;
+        let (digest, body) = read.await?;
         self.read_bytes.set(self.read_bytes.get().max(range.end));
         // Wakes `publish_hash`.
         self.room.view.send_if_modified(|_| range.end == pieces.file_size);
         let path = self.room.path(&transfer_path(&transfer_id, &format!("/chunks/{first_chunk}")));
-        Ok(Some(Piece { path, body }))
+        Ok(Some(Piece { path, body, digest }))
     }
 
     /// Hashes what receivers have skipped, and gives the hash to each offer once it is known.

@@ -22,6 +22,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const CONNECTIONS: u64 = 4;
 /// Memory for the pieces that are being sent. Large pieces have fewer connections.
 const MEMORY_BYTES: u64 = 64 << 20;
+/// The header with the hash of a body.
+pub(crate) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
 
 /// The destination of a file.
 pub struct RemoteFolder<'a> {
@@ -143,12 +145,8 @@ impl Upload<'_> {
     fn send(&self, number: u64) -> Result<()> {
         let length = self.length_of(&ChunkRange { first: number, last: number });
         let bytes = self.source.read(number.saturating_mul(self.piece_bytes), length)?;
-        // Source: RFC 9530 § 2.
-        let digest = format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(&bytes)));
-        let fields = [
-            (header::CONTENT_TYPE, "application/octet-stream"),
-            (HeaderName::from_static("content-digest"), digest.as_str()),
-        ];
+        let digest = content_digest(&bytes);
+        let fields = [(header::CONTENT_TYPE, "application/octet-stream"), (CONTENT_DIGEST, digest.as_str())];
         let path = format!("/api/sync/upload/{}/chunk/{number}", self.id);
         let _: Value = self.connection.post(&path, &fields, bytes)?;
         self.sent_bytes.fetch_add(length, Ordering::Relaxed);
@@ -255,6 +253,11 @@ impl Source {
         let failed = |e| Error::corrupt(format!("{} cannot be read", self.path.display())).with_source(e);
         read.map(|()| bytes).map_err(failed)
     }
+}
+
+/// Returns the value of [`CONTENT_DIGEST`] for a body. Source: RFC 9530 § 2.
+pub(crate) fn content_digest(body: &[u8]) -> String {
+    format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(body)))
 }
 
 #[cfg(test)]

@@ -145,3 +145,19 @@ fn a_relay_cannot_change_what_is_sent_without_seals() {
     assert!(world.names().is_empty());
     assert_eq!(sender.next("failed")["why"], "the content was changed on its way");
 }
+
+#[test]
+fn what_is_damaged_before_the_server_reaches_no_browser() {
+    let world = World::new();
+    write_secret(&world);
+    world.up.record();
+    let sender = world.send(&["plans", "--plain"]);
+    // Like a browser, it takes the content without seals, and compares no hash.
+    let mut browser = Relay::join(&world, &sender, &world.up.record());
+    world.up.edit(Some(["old oak", "old elm"]));
+    assert!(!contains(&browser.take().body, "old elm"));
+    assert!(sender.next("failed")["why"].as_str().is_some_and(|why| why.contains("wrong checksum")));
+    world.up.edit(None);
+    assert!(browser.take().body == SECRET.repeat(2 * MIB / SECRET.len()).as_bytes());
+    assert_eq!(sender.process.ended().code(), Some(0));
+}
