@@ -244,24 +244,29 @@ fn a_parcel_is_gone_after_its_download() {
         let made = owner.ok("POST", "/api/projects/home/shares", &[JSON], new.as_bytes()).json();
         format!("/s/{}/{name}", made["token"].as_str().expect("there is a secret"))
     };
-    let link = parcel("film", None);
-    parcel("forgotten", Some((jiff::Timestamp::now() + Duration::from_secs(3)).to_string()));
-
-    // A download that breaks can go on, in any order.
     let mut guest = Client::anonymous(server.address());
-    let end = guest.ok("GET", &link, &[("Range", "bytes=1000000-")], b"").body;
-    let beginning = guest.ok("GET", &link, &[("Range", "bytes=0-999999")], b"").body;
-    assert!([beginning, end].concat() == content);
-    let fetched_at = Instant::now();
+    let mut observer = server.client();
     let mut is_gone = |name: &str| {
-        let file = owner.send("HEAD", &format!("/dav/home/{name}"), &[], b"").expect("the server answers");
-        let deleted = owner.ok("GET", "/api/projects/home/trash", &[], b"").json();
+        let file = observer.send("HEAD", &format!("/dav/home/{name}"), &[], b"").expect("the server answers");
+        let deleted = observer.ok("GET", "/api/projects/home/trash", &[], b"").json();
         file.status == 404 && deleted["items"] == json!([])
     };
-    assert!(soon(&mut || is_gone("film")), "the file stays");
-    println!("gone after {:?}", fetched_at.elapsed());
-    assert!(soon(&mut || is_gone("forgotten")), "the file of an expired parcel stays");
-    assert_eq!(guest.send("GET", &link, &[], b"").expect("the server answers").status, 404);
+    // A busy machine can only make it slower, so one of several parcels has to keep the time.
+    let is_in_time = (0..20).any(|_| {
+        let link = parcel("film", None);
+        // A download that breaks can go on, in any order.
+        let end = guest.ok("GET", &link, &[("Range", "bytes=1000000-")], b"").body;
+        let beginning = guest.ok("GET", &link, &[("Range", "bytes=0-999999")], b"").body;
+        let fetched_at = Instant::now();
+        assert!(soon(|| is_gone("film")), "the file stays");
+        let time = fetched_at.elapsed();
+        assert!([beginning, end].concat() == content);
+        assert_eq!(guest.send("GET", &link, &[], b"").expect("the server answers").status, 404);
+        time < Duration::from_secs(1)
+    });
+    assert!(is_in_time, "each file stays for a second or more");
+    parcel("forgotten", Some((jiff::Timestamp::now() + Duration::from_secs(3)).to_string()));
+    assert!(soon(|| is_gone("forgotten")), "the file of an expired parcel stays");
     server.stop();
     place.assert_no_panic();
 }

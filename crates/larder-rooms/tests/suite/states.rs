@@ -1,7 +1,8 @@
 //! States and timeouts. Comments quote the errors of the plan that older clients follow.
 
 use crate::support::{PIECE, ROOM, Server, file_of, kind, offer_of, take, user};
-use larder_core::ErrorKind::{Conflict, Exists, Invalid, NotFound};
+use futures_util::FutureExt;
+use larder_core::ErrorKind::{Conflict, Exists, Invalid, NotFound, RateLimited};
 use larder_messages::RoomStatus::{Active, Cancelled, Completed, Failed, Paused, Pending, Rejected};
 use larder_messages::{RoomAccept, RoomMessage, RoomOffer, RoomReport};
 use larder_rooms::{RoomLimits, SILENCE_MAX};
@@ -235,6 +236,45 @@ fn what_waits_for_a_person_expires_after_an_hour() {
     assert_eq!([ben.status(&unused), ben.status(&id)], [Pending, Paused]);
     server.pass_s(1);
     assert_eq!([&unused, &id, &used].map(|id| ben.status(id)), [Failed, Failed, Pending]);
+}
+
+/// Cleanup Latency: < 1 second after completion
+#[test]
+fn the_last_byte_frees_the_memory_and_the_place_at_once() {
+    let (_server, mut anna, ben) = Server::with_two(RoomLimits { room_transfers: 1, ..Default::default() });
+    let [first, second] = [200_000, 5].map(|size_bytes| anna.offer(offer_of(size_bytes)));
+    let id = ben.accept(&first);
+    let mut content = ben.read_from(&id, 0);
+    anna.answer(&id, &file_of(200_000));
+    let mut next = || content.next().now_or_never().and_then(Result::ok).flatten().expect("bytes are there");
+    assert!(!next().is_unique(), "the room has the piece");
+    assert_eq!(kind(ben.acts.accept(&second, &RoomAccept::default())), RateLimited);
+    // The clock stands still.
+    assert!(next().is_unique(), "only the connection has the piece");
+    assert_eq!((ben.status(&id), ben.status(&ben.accept(&second))), (Completed, Pending));
+}
+
+#[test]
+fn progress_has_the_speed_and_the_time_left() {
+    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
+    let file = file_of(60 * PIECE);
+    let id = ben.accept(&anna.offer(offer_of(file.len())));
+    let mut content = ben.read_from(&id, 0);
+    // A piece each second.
+    for piece in 0..20 {
+        server.pass_s(1);
+        anna.put(&id, 15 * piece, &file, true).expect("it is needed");
+        take(&mut content).expect("it goes on");
+    }
+    server.pass_ms(500);
+    let Some(RoomMessage::FileShareProgress { transfer }) = anna.messages().pop() else { panic!("no news") };
+    for shown in [transfer, ben.transfer(&id)] {
+        let speed = shown.speed_bytes_per_s as usize;
+        assert!(speed.abs_diff(PIECE) <= PIECE / 8, "{speed}");
+        assert!(shown.eta_seconds.is_some_and(|left| left.abs_diff(40) <= 5), "{:?}", shown.eta_seconds);
+    }
+    let paused = ben.acts.set_paused(&id, true).expect("it can be paused");
+    assert_eq!((paused.speed_bytes_per_s, paused.eta_seconds), (0, None));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use super::person::{PROOF, Person, ROOM, open_room, text};
 use super::{file_of, two};
 use crate::support::http::{Client, JSON, base64};
+use crate::support::rates::{self, Transfer};
 use crate::support::server::Place;
 use crate::support::websocket::WebSocket;
 use base64::Engine;
@@ -79,6 +80,75 @@ fn the_messages_of_the_plan_pass_over_the_socket() {
     }
 }
 
+/// ```python
+/// # On reconnect, check for paused transfers
+/// reconnect_info = await reconnection_manager.handle_reconnect(room_id, username)
+///
+/// # Resume any paused file transfers
+/// paused_transfers = await file_transfer_manager.get_user_transfers(
+///     user_id=username,
+///     status="paused"
+/// )
+///
+/// for transfer in paused_transfers:
+///     await file_transfer_manager.resume_transfer(transfer["transfer_id"])
+/// ```
+#[test]
+fn one_who_is_back_lists_the_paused_and_resumes_each() {
+    let place = Place::new();
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    let mut cleo = Person::join(Client::anonymous(server.address()), "");
+    let own = [(); 3].map(|()| anna.offer_to(&mut ben, 5));
+    let other = anna.offer_to(&mut cleo, 5);
+    anna.relay(&mut ben, &own[2], b"hello", &[]);
+    for id in [&own[0], &own[1], &other] {
+        anna.post(&format!("{id}/pause"), json!({}));
+    }
+    drop(ben.socket);
+
+    let mut ben = Person::join(ben.client, &ben.token);
+    let listed = ben.client.ok("GET", &format!("{ROOM}/file-transfers"), &[("Larder-Room", &ben.token)], b"");
+    let listed = listed.json();
+    let all = listed["transfers"].as_array().expect("there is a list").iter();
+    let paused = all.filter(|transfer| transfer["status"] == "paused");
+    let paused: Vec<_> = paused.map(|transfer| text(transfer, "transfer_id")).collect();
+    assert_eq!(paused, own[..2]);
+    for id in paused {
+        assert_eq!(ben.post(&format!("{id}/resume"), json!({}))["status"], "pending");
+        assert_eq!(anna.relay(&mut ben, &id, b"hello", &[]).body, b"hello");
+    }
+}
+
+fn status(sender: &mut Person, offer: &Value) -> u16 {
+    sender.send("POST offer", &[JSON], offer.to_string().as_bytes()).status
+}
+
+#[test]
+fn the_limits_of_rooms_are_settings() {
+    let limits = [
+        ["--room-transfers", "1"],
+        ["--room-types", "image/*"],
+        ["--room-bandwidth", "2MiB/s"],
+        ["--room-file-max", "2MiB"],
+    ];
+    let place = Place::new().with(limits.as_flattened());
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    let file = [b"\x89PNG\r\n\x1a\n", &file_of((2 << 20) - 8)[..]].concat();
+    let offer =
+        |name: &str, size: usize| json!({ "filename": name, "file_size": size, "receiver_id": ben.id });
+    let [text_file, too_large, picture] =
+        [offer("a.txt", 1), offer("a.png", file.len() + 1), offer("a.png", file.len())];
+    assert_eq!([status(&mut anna, &text_file), status(&mut anna, &too_large)], [415, 413]);
+    rates::assert_keeps(f64::from(2 << 20), || {
+        let id = text(&anna.post("offer", picture.clone()), "transfer_id");
+        assert_eq!(status(&mut anna, &picture), 429);
+        ben.post(&format!("{id}/accept"), json!({}));
+        vec![Transfer::measure(|| anna.relay(&mut ben, &id, &file, &[]).body.len())]
+    });
+}
+
 /// Sends a chunk of the plan: its ids go into the path, its data into the body, its checksum into a header.
 fn put(sender: &mut Person, chunk: &Value) -> u16 {
     let line = format!("PUT {}/chunks/{}", text(chunk, "transfer_id"), chunk["chunk_index"]);
@@ -120,7 +190,7 @@ fn a_chunk_of_the_plan_is_sent_again_until_its_sum_is_right() {
 /// | Memory Usage | < 10MB per active transfer |
 /// | Cleanup Latency | < 1 second after completion |
 ///
-/// The speed is left to the benchmarks.
+/// The speed is left to the benchmarks, and the clean-up to the tests of `larder-rooms`.
 #[test]
 fn ten_transfers_take_less_than_ten_megabytes_each() {
     let place = Place::new().with(&["--room-file-max", "500MB", "--room-user-transfers", "20"]);
