@@ -45,6 +45,8 @@ pub(super) struct InFlight {
     with: RequestId,
     /// The time at which the previous chunk of the same response had arrived.
     since: Option<Tick>,
+    /// Its call has no limit on its size.
+    is_together: bool,
 }
 
 /// The call that was started last. It takes more chunks until a poll starts nothing, or an event comes.
@@ -119,7 +121,8 @@ impl Dispatcher {
             return;
         }
         // A program must not wait behind a whole file.
-        self.chunks.at_mut(slot).is_together &= class > Some(Class::READAHEAD);
+        let is_read = class.is_some_and(|class| class <= Class::READAHEAD);
+        self.chunks.at_mut(slot).is_together &= class.is_some() && !is_read;
         match (self.chunks.at(slot).stage, class) {
             (Stage::Idle, _) => self.queue(slot, Queues::push_back),
             (Stage::Queued, _) => {
@@ -135,6 +138,10 @@ impl Dispatcher {
                 self.wait(slot, until.min(now.after(retry::URGENT_CEILING)));
             }
             (Stage::Waiting(_), Some(_)) => {}
+            // The rest of the file gets ordinary calls, so this happens once.
+            (Stage::InFlight, _) if is_read && self.is_in_gathered_call(slot) => {
+                self.abandon_call_of(slot, out)
+            }
             // If readers left their calls to bulk work, all calls could become bulk work, and the next reader
             // would find none free.
             (Stage::InFlight, Some(class))
@@ -301,7 +308,14 @@ impl Dispatcher {
         chunk.stage = Stage::InFlight;
         chunk.has_waited = false;
         chunk.is_together = false;
-        self.requests.push(InFlight { request: id, slot, reported_class: class, with, since: None });
+        self.requests.push(InFlight {
+            request: id,
+            slot,
+            reported_class: class,
+            with,
+            since: None,
+            is_together,
+        });
         Some(ChunkRequest { id, chunk: chunk.id, urgency: class.urgency(), of, with, is_together })
     }
 
@@ -370,6 +384,10 @@ impl Dispatcher {
     fn bulk_in_flight(&self) -> usize {
         let is_bulk = |flight: &InFlight| self.chunks.at(flight.slot).class != Some(Class::READER);
         self.requests.chunk_by(|a, b| a.with == b.with).filter(|call| call.iter().any(is_bulk)).count()
+    }
+
+    fn is_in_gathered_call(&self, slot: u32) -> bool {
+        self.requests.iter().any(|flight| flight.slot == slot && flight.is_together)
     }
 
     /// Abandons the call of the chunk in `slot`, with all its chunks.

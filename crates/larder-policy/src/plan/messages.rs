@@ -74,7 +74,8 @@ pub enum PlannerEvent {
     /// Adds a job.
     TransferRequest(TransferRequest),
     /// Has the chunks of a new job requested in one call, however many they are, because their source is
-    /// near. That happens once: a chunk that is requested again gets an ordinary call.
+    /// near. That happens once: a chunk that is requested again gets an ordinary call. The call is
+    /// abandoned if a program wants one of its chunks.
     Together(JobId),
     /// Changes the urgency of a job.
     Reprioritize(JobId, Urgency),

@@ -293,6 +293,34 @@ fn choosing_among_a_million_chunks_takes_under_100_us() {
 }
 
 #[test]
+fn a_read_ends_a_gathered_call_once() {
+    for urgency in [Urgency::Reader, Urgency::Readahead] {
+        let mut world = World::with(PlannerSettings { batch: 32, ..PlannerSettings::default() });
+        world.transfer(1, requested(3), 0..200);
+        world.handle(PlannerEvent::Together(JobId(1)));
+        let gathered = world.started();
+        gathered[..10].iter().for_each(|request| world.handle(PlannerEvent::Arrived(request.id)));
+        world.transfer(2, urgency, 150..151);
+        let mut started = Vec::new();
+        let mut abandoned = 0;
+        for action in world.actions() {
+            match action {
+                PlannerAction::Start(request) => started.push(request),
+                PlannerAction::Abandon(_) => abandoned += 1,
+                other => panic!("{other:?}"),
+            }
+        }
+        assert_eq!(abandoned, 190);
+        let (read, rest) = started.split_first().expect("the read starts");
+        assert_eq!((number(read.chunk), number(rest[0].chunk)), (150, 10), "what has arrived is kept");
+        assert!(rest.iter().all(|request| request.with != read.with && !request.is_together));
+        // A program that reads along ends no further call.
+        world.transfer(3, urgency, 10..11);
+        assert!(!world.actions().iter().any(|action| matches!(action, PlannerAction::Abandon(_))));
+    }
+}
+
+#[test]
 fn a_gathered_job_is_one_call_and_its_rest_is_not() {
     let mut world = World::with(PlannerSettings { batch: 32, ..PlannerSettings::default() });
     world.transfer(1, requested(3), 0..200);
