@@ -28,8 +28,12 @@ const TRIAL_CHUNKS: usize = 4;
 /// A neighbour loses its part after [`GRACE`] and this many times the expected time.
 const LATE_FACTOR: u32 = 4;
 const GRACE: Duration = Duration::from_secs(1);
-/// The most time for a part. A neighbour that sends nothing for this long has failed.
+/// The most time for a part, unless one chunk needs more. A neighbour that loses a part after this long
+/// without a chunk has failed.
 const LIMIT_MAX: Duration = Duration::from_secs(30);
+/// The most time for one chunk: the longest one at 3.5 KiB/s. Only the best source gets a part, so one that
+/// is this slow has no substitute.
+const CHUNK_LIMIT_MAX: Duration = Duration::from_secs(300);
 /// An idle source is measured again after [`VALID`] and this many times its pace. So trials of a slow one
 /// take a twentieth of the time of one call.
 const TRIAL_FACTOR: u32 = 20;
@@ -199,8 +203,9 @@ impl Sources {
         }
         source.parts += 1;
         wanted.moved_at = now;
-        let limit = GRACE.saturating_add(cost.saturating_mul(LATE_FACTOR * chunks.len() as u32));
-        Some(SourcePart { source: source.id, chunks, limit: (!is_server).then_some(limit.min(LIMIT_MAX)) })
+        let time_for = |count: usize| GRACE.saturating_add(cost.saturating_mul(LATE_FACTOR * count as u32));
+        let limit = time_for(chunks.len()).min(time_for(1).clamp(LIMIT_MAX, CHUNK_LIMIT_MAX));
+        Some(SourcePart { source: source.id, chunks, limit: (!is_server).then_some(limit) })
     }
 
     /// Records that a chunk of `part` has arrived with the right bytes. `at` is its index in the call.

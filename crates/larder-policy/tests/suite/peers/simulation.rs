@@ -4,6 +4,7 @@ use super::world::{CHUNK_BYTES, CHUNKS, Flaw, Kind, MS, Peer, World};
 use larder_policy::Tick;
 use larder_policy::peers::{PartEnd, SourceId, Sources, WantedChunks};
 use larder_testkit::Random;
+use std::time::Duration;
 
 const ALL: u64 = u64::MAX;
 /// The time for a chunk at 100 MiB/s.
@@ -73,6 +74,32 @@ fn a_slow_or_lying_neighbour_loses_its_parts() {
         assert!(world.peers[0].done_at < 1500 * MS, "{}", world.peers[0].done_at);
         assert!(world.peers[1].sent_chunks <= 2 && world.server_chunks == 0);
     }
+}
+
+/// Asks the only source for a chunk that takes this long. Returns true if it arrives within an hour.
+fn arrives_in(time: Duration) -> bool {
+    let mut sources = Sources::default();
+    let mut now = Tick(0);
+    while now.since(Tick(0)) < Duration::from_secs(3600) {
+        let mut wanted = WantedChunks::without_server(1);
+        wanted.offer(SourceId(1), &|_| true);
+        while let Some(part) = sources.next_part(now, &mut wanted) {
+            let limit = part.limit.expect("a neighbour has a time limit");
+            if time <= limit {
+                return true;
+            }
+            now = now.after(limit);
+            sources.ended(now, &mut wanted, &part, PartEnd::Abandoned);
+        }
+        now = now.after(Duration::from_secs(1));
+    }
+    false
+}
+
+#[test]
+fn the_only_source_gets_minutes_for_a_chunk() {
+    // A MiB at 32, 8 and 1 KiB/s.
+    assert_eq!([32, 128, 1024].map(Duration::from_secs).map(arrives_in), [true, true, false]);
 }
 
 /// Runs offices in which a fifth of the peers lie, a twentieth each is silent or slow, half come and go, and
