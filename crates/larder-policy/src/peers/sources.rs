@@ -247,11 +247,16 @@ impl Sources {
                 source.rests_until = now.after((REST * (1 << source.failures.min(8))).min(REST_MAX));
                 source.failures = source.failures.saturating_add(1);
             }
-            PartEnd::Lied => source.rests_until = now.after(LIAR_REST),
+            PartEnd::Lied => self.ban(now, part.source),
         }
         for (_, may_have) in wanted.offers.iter_mut().filter(|(id, _)| *id == part.source) {
             part.chunks.iter().for_each(|at| may_have[*at] = false);
         }
+    }
+
+    /// Leaves out a source that has lied. The id may also stand for all sources of one device.
+    pub fn ban(&mut self, now: Tick, id: SourceId) {
+        self.source(now, id).rests_until = now.after(LIAR_REST);
     }
 
     /// Returns true if a source has failed or lied, and is left out for now.

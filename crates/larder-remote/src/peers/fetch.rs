@@ -84,13 +84,14 @@ impl PeerFetch<'_> {
         }
     }
 
-    /// Returns the peers that are reached, and which of the chunks each may have. Waits briefly for the first
-    /// list, and for summaries if the present ones lack a chunk.
+    /// Returns the peers that are reached and have not lied, and which of the chunks each may have. Waits
+    /// briefly for the first list, and for summaries if the present ones lack a chunk.
     pub(super) fn offers(&self) -> Result<Vec<(Arc<Neighbour>, Vec<bool>)>> {
         let ChunkFetch { of, ids, .. } = self.wanted;
         let mut news = self.peers.news.subscribe();
         loop {
-            let neighbours = self.peers.valid();
+            let mut neighbours = self.peers.valid();
+            neighbours.retain(|one| !self.peers.sources.lock().is_resting(self.peers.now(), one.device_id));
             neighbours.iter().for_each(|neighbour| neighbour.refresh(&self.peers.news));
             // Before the offers: an answer in between must not be missed.
             let until = self.awaited_until(&neighbours).filter(|until| *until > Instant::now());
@@ -196,6 +197,7 @@ impl PeerFetch<'_> {
         let FailedPart { part, began, has_lied, error } = failed;
         if has_lied {
             neighbour.moved.has_lied.store(true, Ordering::Relaxed);
+            self.peers.sources.lock().ban(self.peers.now(), neighbour.device_id);
             tracing::warn!(device = neighbour.peer.device, "a peer sent wrong content");
             Ok(PartEnd::Lied)
         } else if self.is_over() {
