@@ -147,6 +147,7 @@ fn a_fetch_survives_the_death_of_the_device() {
     world.end(device);
 }
 
+/// "| Prioritization | ✅ Mentioned | ✅ Priority levels 1-10 | Complete |"
 #[test]
 fn higher_priorities_come_first() {
     let Some(world) = World::new() else { return };
@@ -257,7 +258,7 @@ fn status_has_these_fields_for_each_fetched_file() {
     );
     assert_eq!(
         (&file["path"], &file["total_bytes"], &file["priority"]),
-        (&"/big".into(), &(16 * MIB).into(), &5.into())
+        (&"/big".into(), &(16 * MIB).into(), &1.into())
     );
     assert!(
         file["state"] == "active" && file["total_chunks"].as_u64().is_some_and(|chunks| chunks > 16),

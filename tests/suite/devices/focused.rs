@@ -10,6 +10,7 @@ use larder_core::hex;
 use larder_testkit::number;
 use serde_json::{Value, json};
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
 const LIMIT_S: u64 = 300;
@@ -105,7 +106,17 @@ impl Pair {
 }
 
 /// "Example 1: Request and Track File Download", "5 MB file sync in <10s on localhost", "50 MB file sync in
-/// <60s on localhost"
+/// <60s on localhost". From the two tables "Comparison with Ideal Protocol":
+///
+/// ```text
+/// | Dedicated `sync-file` event | ✅ Specified | ✅ Implemented | Complete |
+/// | Progress tracking | ✅ Implied | ✅ `get_file_download_progress()` | Complete |
+/// | Large file support | ✅ Up to 4096 windows | ✅ Tested with 50 MB | Complete |
+///
+/// | sync-file event | ✅ | ✅ | ✅ |
+/// | Progress tracking | Implied | ✅ | ✅ |
+/// | Large files (up to 4096 windows) | ✅ | ✅ | ✅ Tested |
+/// ```
 #[test]
 fn a_requested_file_comes_in_rounds_from_a_peer() {
     let Some(pair) = Pair::new() else { return };
@@ -115,8 +126,8 @@ fn a_requested_file_comes_in_rounds_from_a_peer() {
     for (name, mib, limit_s, body) in [("5MB", 5, 10, small), ("50MB", 50, 60, large)] {
         let before = [pair.counted("rounds"), pair.counted("received_bytes"), pair.world.proxy.moved()];
         let began = Instant::now();
-        // request_file_sync(priority=10, ttl_ms=0): "0 = retry forever" is the default.
-        pair.run(&["fetch", "--priority", "10"], name);
+        // request_file_sync(priority=10, ttl_ms=0): "0 = retry forever"
+        pair.run(&["fetch", "--priority", "10", "--ttl", "0"], name);
         pair.await_progress(name, |progress| progress["is_complete"] == true);
         println!("{name}: {:.3} s, with two commands", began.elapsed().as_secs_f64());
         assert!(began.elapsed().as_secs() < limit_s);
@@ -143,8 +154,13 @@ fn a_requested_file_comes_in_rounds_from_a_peer() {
 fn under_way(pair: &Pair, percent: u64) -> Vec<u8> {
     let body = pair.world.random_bytes(32 * MIB);
     pair.give(&[("film", &body)]);
+    let began = Instant::now();
     pair.run(&["fetch", "--priority", "10", "--limit", "5MiB/s"], "film");
     let progress = pair.await_progress("film", |now| now["percentage_complete"].as_u64() >= Some(percent));
+    let received = pair.counted("received_bytes");
+    // A limit lets less than a MiB through in advance. A busy machine only makes the time longer.
+    let least_s = received.saturating_sub(MIB) as f64 / (5 * MIB) as f64;
+    assert!(began.elapsed().as_secs_f64() >= least_s, "{received} bytes in {:?}", began.elapsed());
     let speed = progress["speed_bytes_per_sec"].as_u64().expect("there is a number");
     assert!(speed > 0 && progress["eta_seconds"].is_u64() && progress["is_complete"] == false, "{progress}");
     assert!(progress["speed_human"].as_str().is_some_and(|speed| speed.ends_with("B/s")), "{progress}");
@@ -163,6 +179,11 @@ fn at_rest(pair: &Pair) -> u64 {
 }
 
 /// "Example 2: Pause and Resume", "Pause download at 50% progress", "Verify no slices arrive while paused"
+///
+/// ```text
+/// | Control (pause/resume) | ❌ Not specified | ✅ Added | Enhancement |
+/// | Pause/resume | ❌ | ❌ | ✅ Added |
+/// ```
 #[test]
 fn no_slices_arrive_while_a_focused_sync_is_paused() {
     let Some(pair) = Pair::new() else { return };
@@ -179,6 +200,11 @@ fn no_slices_arrive_while_a_focused_sync_is_paused() {
 }
 
 /// "Example 3: Cancel Download": "Download cancelled, partial data retained for resume"
+///
+/// ```text
+/// | Cancel functionality | ❌ Not specified | ✅ Added | Enhancement |
+/// | Cancel | ❌ | ❌ | ✅ Added |
+/// ```
 #[test]
 fn a_cancelled_focused_sync_keeps_what_has_arrived() {
     let Some(pair) = Pair::new() else { return };
@@ -194,6 +220,25 @@ fn a_cancelled_focused_sync_keeps_what_has_arrived() {
     assert_eq!(pair.await_progress("film", |now| now["state"] == "failed")["why"], "no progress for 1 s");
     pair.giver.run(&["resume", "--up"], LIMIT_S).ok();
     pair.run(&["fetch", "--priority", "10"], "film");
+    pair.await_complete("film", &body);
+    assert!(pair.counted("received_bytes") < 34 * MIB, "slices came twice");
+    pair.end();
+}
+
+#[test]
+fn a_read_does_not_wait_for_a_focused_sync() {
+    let Some(pair) = Pair::new() else { return };
+    let body = pair.world.random_bytes(32 * MIB);
+    pair.give(&[("film", &body)]);
+    pair.run(&["fetch", "--limit", "256KiB/s"], "film");
+    assert!(soon(|| pair.counted("rounds") > 0 && pair.counted("received_bytes") > 4096));
+    let mut end = [0; 4096];
+    let film = fs::File::open(pair.world.file("film")).expect("the file opens");
+    film.read_exact_at(&mut end, 32 * MIB - 4096).expect("the peer sends the end");
+    assert!(body.ends_with(&end));
+    assert!(pair.counted("received_bytes") < 24 * MIB, "the read has waited for the slices before it");
+    drop(film);
+    assert!(pair.world.read("film").is_ok_and(|read| read == body));
     pair.await_complete("film", &body);
     assert!(pair.counted("received_bytes") < 34 * MIB, "slices came twice");
     pair.end();
@@ -219,7 +264,8 @@ fn the_last_percent_takes_three_round_trips() {
     };
     let before = [moved(), pair.counted("requests"), pair.counted("received_bytes")];
     pair.run(&["fetch"], "disk");
-    pair.await_complete("disk", &body);
+    // "priority INTEGER NOT NULL DEFAULT 1"
+    assert_eq!(pair.await_complete("disk", &body)["priority"], 1);
     let [wire, requests] = [moved() - before[0], pair.counted("requests") - before[1]];
     let missing = missing_bytes(&body);
     println!("{wire} bytes and {requests} requests for {missing} missing of {}", body.len());

@@ -21,10 +21,10 @@ pub struct FetchArgs {
     /// File or folder in a mount of a server's project; the command returns once it is queued
     path: PathBuf,
     /// Priority from 1 to 10, the most urgent
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=10))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=10))]
     priority: u8,
-    /// Give up on a file after this time without progress, such as 30m, 2h or 7d
-    #[arg(long, value_name = "TIME", value_parser = larder_policy::parse_duration)]
+    /// Give up on a file after this time without progress, such as 30m, 2h or 7d; 0 means never
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     ttl: Option<Duration>,
     /// Maximum rate for each file, such as 2MiB/s; reads by programs are not limited by it
     #[arg(long, value_name = "RATE")]
@@ -41,7 +41,10 @@ impl FetchArgs {
         let request = ControlRequest::Fetch {
             path: target.bytes(),
             priority: self.priority,
-            ttl_ms: self.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+            ttl_ms: self
+                .ttl
+                .filter(|ttl| !ttl.is_zero())
+                .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
             limit_bytes_per_s: self.limit.map(Rate::bytes_per_s),
         };
         let answer = ask_mount(context, data, &request)?;
@@ -60,6 +63,10 @@ pub fn ask_mount(context: &CliContext, data: PathBuf, request: &ControlRequest) 
             .advise("mount it with `larder mount`")
     };
     client::ask_running(&context.store_in(Some(data.clone()))?, request)?.ok_or_else(none)
+}
+
+fn parse_ttl(text: &str) -> Result<Duration> {
+    if text == "0" { Ok(Duration::ZERO) } else { larder_policy::parse_duration(text) }
 }
 
 fn summary(answer: &FetchSummary) -> String {

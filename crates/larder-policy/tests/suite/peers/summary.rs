@@ -8,6 +8,14 @@ fn ids(random: &mut Random, count: usize) -> Vec<ChunkId> {
     (0..count).map(|_| ChunkId::from_body(&random.next().to_le_bytes())).collect()
 }
 
+/// From the two tables "Comparison with Ideal Protocol":
+///
+/// ```text
+/// | File-specific windowing | ✅ Formula given | ✅ `compute_file_w_param()` | Complete |
+///
+/// | File-specific windows | ✅ | ✅ | ✅ |
+/// | Window formula | ✅ | ✅ | ✅ |
+/// ```
 #[test]
 fn windows_are_golden() {
     let examples = [
