@@ -14,6 +14,8 @@ use std::time::Instant;
 
 /// The size of the film from which speeds are judged, in MiB. A shorter one shows only who sends what.
 const JUDGED_MIB: u64 = 1024;
+/// The part of the film with which the slow server is measured.
+const SAMPLE_BYTES: u64 = 8 << 20;
 
 struct Office {
     server: Option<Server>,
@@ -29,7 +31,7 @@ impl Office {
     /// Starts a server with a film. Its address begins with `network`.
     fn new(network: &str, film_mib: u64) -> Option<Self> {
         let why = lacking(true, &["ip", "nsenter"]);
-        let Some(mut desks) = why.is_none().then(|| Namespace::on_one_link(network, 6)).flatten() else {
+        let Some(mut desks) = why.is_none().then(|| Namespace::on_one_link(network, 7)).flatten() else {
             skip(&why.unwrap_or_else(|| "this user cannot create namespaces".to_owned()));
             return None;
         };
@@ -74,6 +76,16 @@ impl Office {
         assert_eq!(blake3::Hasher::new().update_reader(film).expect("it is read").finalize(), self.film_hash);
         speed
     }
+
+    /// Returns the speed of the server in MiB/s, with what is read ahead. No other device may be running.
+    fn sample_server(&mut self) -> f64 {
+        let (running, alone) = self.device(&PEERS);
+        let began = Instant::now();
+        read(&alone, 0..SAMPLE_BYTES);
+        let speed = from_server(&alone) as f64 / MIB as f64 / began.elapsed().as_secs_f64();
+        running.stop();
+        speed
+    }
 }
 
 fn read(device: &Place, part: Range<u64>) {
@@ -105,7 +117,7 @@ fn two_peers_with_a_half_each_replace_a_slow_server() {
     let of_halves = office.read_all(&third);
     let shares = moved(&third, "received_bytes");
     let text = third.run(&["status"], LIMIT_S).ok().stdout;
-    println!("{text}{of_halves:.0} MiB/s, which is as many times the slow line");
+    println!("{text}{of_halves:.0} MiB/s from two peers with a half each");
     assert!(shares.iter().all(|share| *share as u64 > whole / 4), "{shares:?}");
     assert!((from_server(&third) as u64) < whole / 8, "{text}");
     assert!(text.contains(" from peers") && text.matches(" at 10.9.0.").count() == 2, "{text}");
@@ -115,11 +127,15 @@ fn two_peers_with_a_half_each_replace_a_slow_server() {
         await_peers(&fourth, 1);
         let of_peer = office.read_all(&fourth);
         last.stop();
+        running.stop();
+        let of_line = office.sample_server();
         println!("{:.2} x one peer with all of it, at {of_peer:.0} MiB/s", of_halves / of_peer);
         println!("{:.2} x the server without a limit or TLS, at {of_server:.0} MiB/s", of_halves / of_server);
-        assert!(film_mib < JUDGED_MIB || (of_halves >= 0.7 * of_peer && of_halves >= 20.0));
+        println!("{:.0} x the server with its limit, at {of_line:.2} MiB/s", of_halves / of_line);
+        assert!(film_mib < JUDGED_MIB || (of_halves >= 0.7 * of_peer && of_halves >= 20.0 * of_line));
+    } else {
+        running.stop();
     }
-    running.stop();
     office.server.take().map(Server::stop);
 }
 
