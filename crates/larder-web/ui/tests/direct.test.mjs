@@ -208,6 +208,20 @@ test("a file with a wrong bit is sent again, and is never saved", async () => {
   assertNoFaults(ben);
 });
 
+test("a file whose sender has left without a hash is saved, and said to be unchecked", async (t) => {
+  t.after(network.separate());
+  const { anna, ben } = await meet(note);
+  await anna.route("**/offer", (route) => route.abort());
+  const receipts = [];
+  ben.on("request", (one) => one.url().endsWith("/progress") && receipts.push(one.postData()));
+  await button(ben, "Download").click();
+  await shows(ben, "Checking …");
+  const [download] = await Promise.all([ben.waitForEvent("download"), anna.close()]);
+  await assertIs(download, note);
+  await shows(ben, "was saved without a check");
+  assert.deepEqual(receipts, []);
+});
+
 test("a sender ends a channel that asks for nonsense, or for too much", async () => {
   const { anna, ben } = await meet(note);
   const wrong = [

@@ -112,7 +112,8 @@ test("a transfer is paused at 40 %, both ends reload, and it goes on", async () 
   [sender, guest].forEach(assertNoFaults);
 });
 
-test("a download goes on by itself after its connection was cut", async (t) => {
+/** Starts a way to the server, over plain HTTP, whose connections a test can cut or hold. */
+async function startLine(t) {
   const sockets = new Set();
   const line = createServer((near) => {
     const far = connect(new URL(server.url).port, "127.0.0.1");
@@ -122,7 +123,32 @@ test("a download goes on by itself after its connection was cut", async (t) => {
   const cut = () => sockets.forEach((end) => end.destroy());
   await once(line.listen(0, "127.0.0.1"), "listening");
   t.after(() => (line.close(), cut()));
-  const sender = await member(anna, `http://drive.test:${line.address().port}`);
+  return {
+    url: `http://drive.test:${line.address().port}`,
+    cut,
+    hold: () => sockets.forEach((end) => end.unpipe()),
+  };
+}
+
+test("a download waits for a sender whose lid is closed", async (t) => {
+  const { url, cut, hold } = await startLine(t);
+  const sender = await member(anna, url);
+  const release = await holdFrom(sender, 0.4 * filmBytes);
+  const guest = await open((await offer(sender, film)).replace(url, server.url));
+  const download = await receive(guest);
+  await shows(guest, "40 %");
+  // A machine that sleeps closes no connection. It finds them broken when it wakes.
+  hold();
+  await guest.getByText("Waiting for anna").waitFor({ timeout: 60_000 });
+  cut();
+  release();
+  await assertIsFilm(download.path());
+  await shows(sender, "Has arrived");
+});
+
+test("a download goes on by itself after its connection was cut", async (t) => {
+  const { url, cut } = await startLine(t);
+  const sender = await member(anna, url);
   const release = await holdFrom(sender, 0.4 * filmBytes);
   const guest = await open(await offer(sender, film));
   await shows(guest, "Without HTTPS, so could others");
@@ -138,6 +164,7 @@ test("a download goes on by itself after its connection was cut", async (t) => {
 
 test("a guest with a phone gets a folder with one tap", async () => {
   const sender = await member();
+  // The second and last click, after that on *Rooms*.
   const link = await offer(sender, trip, "Send a folder");
   assert.equal(await sender.locator(".room-code").textContent(), link.split("/").at(-1).replace("#", "-"));
   const phone = await open(plain(link), { size: "phone", scheme: "dark" });
@@ -260,13 +287,22 @@ test("a file is left as a link, which works once", async () => {
   await server.put("Note.txt", "another one");
   const sender = await member();
   await offer(sender, note);
+  const isThere = (name) => server.send("HEAD", `/dav/home/${name}`).then(Boolean, () => false);
+  await routeFirst(sender, "**/shares", (route) =>
+    route.fulfill({ status: 429, json: { what: "too many" } }),
+  );
+  await button(sender, "Leave it as a link").click();
+  await shows(sender, /too many/i);
+  assert.equal(await isThere("Note (2).txt"), false);
+  assert.ok(await warnsOfLeaving(sender));
   await button(sender, "Leave it as a link").click();
   const link = await sender.locator("code").textContent();
+  assert.equal(await warnsOfLeaving(sender), false);
+  assert.equal(await sender.getByText("Keep this page open").count(), 0);
   const guest = await open(link);
   const started = guest.waitForEvent("download");
   await guest.getByRole("link", { name: "Note (2).txt" }).click();
   assert.equal(await readFile(await (await started).path(), "utf8"), "hello");
-  const isThere = (name) => server.send("HEAD", `/dav/home/${name}`).then(Boolean, () => false);
   await until(() => Promise.all(["Note.txt", "Note (2).txt"].map(isThere)), [true, false]);
   assert.equal((await fetch(link)).ok, false);
 });

@@ -15,7 +15,7 @@ import { words } from "../words";
 import { isArriving } from "./direct/receiver";
 import { isDirect } from "./direct/ways";
 import type { OfferedFile, Transfer } from "./messages";
-import { Parcel } from "./parcel";
+import { Parcel, hasParcel } from "./parcel";
 import { Progress, nameOf } from "./progress";
 import { accept, inspect, type Place } from "./receiving";
 import { callRoom, isOver, participant, room, state } from "./room";
@@ -271,7 +271,9 @@ function Outgoing(props: OfferProps) {
         </div>
       </Show>
       <For each={props.answers}>{(transfer) => <Progress transfer={transfer} />}</For>
-      <Show when={isUnanswered() && !props.offer.receiver_id && !isMissing()}>
+      <Show
+        when={isUnanswered() && !props.offer.receiver_id && !isMissing() && !hasParcel(props.offer.offer_id)}
+      >
         <p class="row">
           <span class="pulse" />
           {props.offer.stays ? texts().stays : texts().waiting}

@@ -3,6 +3,7 @@
 import { Match, Show, Switch, createSignal } from "solid-js";
 import { call, ofProject, type Problem } from "../api/call";
 import type { Link, Project } from "../api/types";
+import { change } from "../files/changes";
 import { stemLength } from "../files/paths";
 import { moment } from "../format";
 import { projects } from "../frame/projects";
@@ -49,6 +50,11 @@ addEventListener("beforeunload", (event) => {
   if (Object.values(parcels()).some((one) => one?.stop)) event.preventDefault();
 });
 
+/** Returns true if the file of an offer lies at the server. */
+export function hasParcel(offerId: string): boolean {
+  return Boolean(parcels()[offerId]?.link);
+}
+
 /** Returns the project that keeps parcels: one that no other user sees, if there is one. */
 function keeper(): Project | undefined {
   const writable = projects().filter(({ role }) => role !== "viewer");
@@ -64,7 +70,12 @@ async function leave(id: string, file: File, { id: project }: Project) {
     const path = await freeName(project, file.name);
     const show = (bytes: number) => set({ stop, part: bytes / (file.size || 1) });
     await send({ project, path, file, replaces: 0 }, stop.signal, show);
-    const link = await call<Link>("POST", ofProject(project, "shares"), { body: { path, parcel: true } });
+    const body = { path, parcel: true };
+    const link = await call<Link>("POST", ofProject(project, "shares"), { body }).catch(async (error) => {
+      // Without a link, nothing would ever delete it.
+      await change(project, [{ op: "delete", path }]).catch(() => {});
+      throw error;
+    });
     set({ link });
     await copy(addressOf(link)!);
   } catch (error) {

@@ -12,7 +12,7 @@ import { words } from "../words";
 import { isArriving } from "./direct/receiver";
 import type { Transfer } from "./messages";
 import { download, placeOf } from "./receiving";
-import { callRoom, isOver, participant, room } from "./room";
+import { callRoom, hasLapsed, isOver, participant, room } from "./room";
 
 const texts = words({
   en: {
@@ -91,6 +91,8 @@ export function Progress(props: { transfer: Transfer }) {
     if (status === "completed" && !isChecked()) return texts().checking;
     if (status === "completed" && !isReceiver()) return texts().sent;
     if (status === "completed") return place() ? texts().saved(visible(place()!.name)) : texts().received;
+    // The server keeps what it has saved so far.
+    if (place() && hasLapsed(own())) return texts().waiting(nameOf(own().sender_id));
     if (status === "failed" || status === "cancelled" || status === "rejected") return texts()[status];
     if (isStopped()) return texts().stopped;
     if (isPaused()) return texts().paused;

@@ -60,6 +60,12 @@ export function isOver(transfer: Transfer): boolean {
   return !["pending", "active", "paused"].includes(transfer.status);
 }
 
+/** Returns true if only a timeout has ended a transfer: it goes on when its sender is back. */
+export function hasLapsed(transfer?: Transfer): boolean {
+  // Source: `larder-messages/src/rooms.rs`.
+  return ["the sender has left", "no activity"].includes(transfer?.error ?? "");
+}
+
 /** Returns true if this tab has opened the room. */
 export function isCreator({ code, proof }: Pick<Room, "code" | "proof">): boolean {
   return Boolean(me()) && sessionStorage.getItem(`room ${code.room}`) === proof;

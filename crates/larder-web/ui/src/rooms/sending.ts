@@ -11,6 +11,7 @@ import { words } from "../words";
 import { contentOf, offerFields, withBytes, type Content } from "./content";
 import { mayGoDirect } from "./direct/ways";
 import type { PieceRequest, Transfer } from "./messages";
+import { hasParcel } from "./parcel";
 import { callRoom, connection, isOver, ofRoom, onMessage, openRoom, participant, room, state } from "./room";
 
 const chunkBytes = 64 << 10;
@@ -274,7 +275,9 @@ async function digestOf(piece: Blob): Promise<Record<string, string>> {
 export function isNeeded(): boolean {
   const own = state.transfers.filter((one) => offered(one.offer_id));
   const isServed = ({ offer_id }: Transfer) => own.some((one) => one.offer_id === offer_id && one.accepted);
-  return own.some((one) => awaitsHash(one) || (!isOver(one) && (one.accepted || !isServed(one))));
+  const waits = (one: Transfer) => awaitsHash(one) || (!isOver(one) && (one.accepted || !isServed(one)));
+  // A parcel is for those who are away.
+  return own.some((one) => waits(one) && (one.status === "active" || !hasParcel(one.offer_id)));
 }
 
 addEventListener("beforeunload", (event) => isNeeded() && event.preventDefault());

@@ -10,7 +10,17 @@ import { report, reportProblem } from "../../parts/messages";
 import { words } from "../../words";
 import type { Transfer } from "../messages";
 import { download } from "../receiving";
-import { callRoom, connection, isOver, onMessage, participant, room, sendMessage, state } from "../room";
+import {
+  callRoom,
+  connection,
+  hasLapsed,
+  isOver,
+  onMessage,
+  participant,
+  room,
+  sendMessage,
+  state,
+} from "../room";
 import { stayAwake } from "../sending";
 import { readChannel } from "./channel";
 import { begin, isBegun, partOf, remove, save, startWorker } from "./parts";
@@ -26,19 +36,19 @@ const relayPatience = 30_000;
 const missesMax = 5;
 /** How often a file is fetched whose hash is wrong. */
 const fetchesMax = 2;
-/** What these have cancelled can go on. Source: `larder-messages/src/rooms.rs`. */
-const timeouts = ["the sender has left", "no activity"];
 
 const texts = words({
   en: {
     full: (name: string) => `The browser’s own storage is full. “${name}” comes as an ordinary download.`,
     damaged: (name: string) => `“${name}” differs from what was sent, and was not saved. Ask for it again.`,
+    unchecked: (name: string) => `“${name}” was saved without a check: its sender has left too early.`,
     silent: (name: string) => `The rest of “${name}” does not arrive. Ask for it again.`,
   },
   de: {
     full: (name) => `Der eigene Speicher des Browsers ist voll. „${name}“ kommt als gewöhnlicher Download.`,
     damaged: (name) =>
       `„${name}“ weicht vom Gesendeten ab und wurde nicht gespeichert. Bitte noch einmal darum.`,
+    unchecked: (name) => `„${name}“ wurde ungeprüft gespeichert: Die andere Seite ist zu früh gegangen.`,
     silent: (name) => `Der Rest von „${name}“ kommt nicht an. Bitte noch einmal darum.`,
   },
 });
@@ -92,13 +102,15 @@ class Arrival {
     try {
       if (!(await this.open())) return;
       if (await this.fetchChecked()) {
+        const isChecked = Boolean(this.transfer?.file_hash);
         await save(id, filename, close);
+        if (!isChecked) return report(texts().unchecked(filename));
         const signature = this.room.sign(["receipt", id]);
         return this.reportEnd({ bytes_transferred: this.position, verified: true, signature });
       }
       await close();
       // Who has only left the room can come back, and so can a sender whose machine sleeps.
-      if (room() === this.room && !timeouts.includes(this.transfer?.error ?? "")) await remove(id);
+      if (room() === this.room && !hasLapsed(this.transfer)) await remove(id);
     } catch (error) {
       await close();
       await remove(id);
@@ -142,7 +154,7 @@ class Arrival {
     return false;
   }
 
-  /** Returns true when the part is whole and right, and false if the transfer is given up. */
+  /** Returns true when the part is whole and no hash contradicts it, and false if the transfer is given up. */
   private async fetchChecked(): Promise<boolean> {
     for (let fetches = 1; ; fetches++) {
       await this.fetchRest();
