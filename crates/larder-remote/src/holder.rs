@@ -3,27 +3,21 @@
 //!
 //! Reading must never wait for sending, which a limit can delay: the server says there who has lost access.
 
-use crate::connection::{ApiRequest, Purpose};
-use crate::news_stream::{Socket, socket, upgrade_fields};
 use crate::origin::HttpOrigin;
 use crate::rate_limits::{Flow, ResponsePacer};
+use crate::socket::{Received, Socket, SocketReader, SocketWriter};
 use bytes::Bytes;
-use futures_util::stream::{SplitSink, SplitStream};
-use futures_util::{SinkExt, StreamExt};
-use http::StatusCode;
 use larder_core::{ChunkId, Error, NodeId, Result};
 use larder_protocol::{ChunkCall, ChunkReply, PEERS_MAX_BYTES, SendingPause, WireHolderState};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::handshake::client::generate_key;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 /// Interval at which an idle device checks whether a pause of sending has begun or ended.
 const STATE_CHECK: Duration = Duration::from_secs(1);
-/// The time without a message after which the server counts as lost. It sends a heartbeat every 15 s.
+/// The time without a message after which the server counts as lost: three heartbeats. Other sockets wait for
+/// one, but here the server sends none while it has no memory for the next chunk.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 /// The most calls that wait. A server makes eight at a time.
 const CALLS_MAX: usize = 64;
@@ -64,22 +58,6 @@ impl HttpOrigin {
         };
         self.connection().block_on(session.run())
     }
-
-    async fn open_holder(&self, path: &str) -> Result<Socket> {
-        let connection = self.connection();
-        let purpose = Purpose { lasts: true, ..Purpose::default() };
-        let key = generate_key();
-        let fields = upgrade_fields(&key);
-        let path = self.path(path);
-        let request = ApiRequest { path: &path, fields: &fields, purpose, ..ApiRequest::default() };
-        let head = connection.ask(request).await?;
-        if head.answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return socket(connection, head.answer, &key, PEERS_MAX_BYTES.max(ChunkCall::MAX_BYTES)).await;
-        }
-        // The server refuses, or something on the way does not support WebSockets.
-        connection.expect_type(head, "", purpose).await?;
-        Err(self.invalid_response("no WebSocket"))
-    }
 }
 
 impl HolderSession<'_> {
@@ -88,19 +66,26 @@ impl HolderSession<'_> {
     /// # Errors
     /// Errors as for every call; `Denied` if the device loses access.
     pub(crate) async fn run(mut self) -> Result<()> {
-        let (sink, stream) = self.origin.open_holder(self.path).await?.split();
+        let connection = self.origin.connection();
+        let message_max_bytes = PEERS_MAX_BYTES.max(ChunkCall::MAX_BYTES);
+        let path = self.origin.path(self.path);
+        let mut socket = match Socket::open(connection, &path, &[], message_max_bytes).await? {
+            Ok(socket) => socket,
+            Err(head) => return Err(Socket::refusal(connection, head).await),
+        };
+        socket.reader.silence_max = SILENCE_MAX;
         let calls = Calls::default();
         let reading =
             CallReader { origin: self.origin, received: self.received, wake: self.wake, calls: &calls };
         tokio::select! {
             biased;
-            ended = reading.run(stream) => ended,
-            ended = self.answer(sink, &calls) => ended,
+            ended = reading.run(socket.reader) => ended,
+            ended = self.answer(socket.writer, &calls) => ended,
         }
     }
 
     /// Sends changes of the state, and the chunks of the oldest call.
-    async fn answer(&mut self, mut sink: SplitSink<Socket, Message>, calls: &Calls) -> Result<()> {
+    async fn answer(&mut self, mut socket: SocketWriter, calls: &Calls) -> Result<()> {
         let connection = self.origin.connection();
         let mut paid = ResponsePacer { meter: connection.pace.stream(Flow::Up), urgency: None };
         let mut reported = None;
@@ -115,7 +100,7 @@ impl HolderSession<'_> {
             if reported != pause || state.neighbourhood.is_some() || state.summary.is_some() {
                 reported = pause;
                 let text = serde_json::to_string(&state).expect("plain values become JSON");
-                sink.send(Message::text(text)).await.map_err(|error| connection.peer.unreachable(error))?;
+                socket.send(connection, text).await?;
             }
             let Some(message) = self.next_reply(calls) else {
                 // Either way, the state is checked.
@@ -123,7 +108,7 @@ impl HolderSession<'_> {
                 continue;
             };
             let length = message.len() - ChunkReply::HEAD_BYTES;
-            sink.send(Message::binary(message)).await.map_err(|error| connection.peer.unreachable(error))?;
+            socket.send(connection, message).await?;
             paid.pay(length).await;
             // Messages that have arrived may cancel some of the work.
             tokio::task::yield_now().await;
@@ -155,21 +140,17 @@ struct CallReader<'a> {
 }
 
 impl CallReader<'_> {
-    async fn run(&self, mut stream: SplitStream<Socket>) -> Result<()> {
-        let connection = self.origin.connection();
+    async fn run(&self, mut socket: SocketReader) -> Result<()> {
         loop {
-            let message = tokio::time::timeout(SILENCE_MAX, stream.next()).await;
-            let message = message.map_err(|_| connection.peer.timed_out())?.transpose();
-            match message.map_err(|error| connection.peer.unreachable(error))? {
-                Some(Message::Close(Some(frame))) if frame.code == CloseCode::Policy => {
+            match socket.receive(self.origin.connection()).await? {
+                Received::Closed { is_denied: true } => {
                     return Err(Error::denied("this device has lost its access"));
                 }
-                None | Some(Message::Close(_)) => return Ok(()),
-                Some(Message::Binary(bytes)) => self.take(ChunkCall::decode(&bytes)?)?,
-                Some(Message::Text(text)) => (self.received)(&text),
-                Some(_) => (self.received)(""),
+                Received::Closed { is_denied: false } => return Ok(()),
+                Received::Binary(bytes) => self.take(ChunkCall::decode(&bytes)?)?,
+                Received::Text(text) => (self.received)(&text),
+                Received::Beat => (self.received)(""),
             }
-            connection.note_received();
         }
     }
 

@@ -28,6 +28,7 @@ mod rest;
 pub mod room;
 mod saved;
 pub mod scheduled;
+mod socket;
 mod tls;
 pub mod transfer;
 mod upload;

@@ -4,21 +4,12 @@
 //! Sources: RFC 6455; WHATWG HTML, § 9.2 Server-sent events.
 
 use crate::connection::{ApiClient, ApiRequest, Purpose, ResponseStream};
-use crate::response_timeout::RESPONSE_TIMEOUT;
-use futures_util::StreamExt;
-use http::{HeaderName, HeaderValue, Response, StatusCode, header};
-use hyper::body::Incoming;
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
+use crate::socket::{Received, Socket, SocketReader};
+use http::StatusCode;
 use larder_core::Result;
 use larder_protocol::{WaitOutcome, WireNews};
 use std::collections::VecDeque;
 use tokio::sync::watch;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::handshake::client::generate_key;
-use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 /// The media type of server-sent events.
 const EVENTS: &str = "text/event-stream";
@@ -38,10 +29,8 @@ pub(crate) struct NewsStream {
     works: bool,
 }
 
-pub(crate) type Socket = WebSocketStream<TokioIo<Upgraded>>;
-
 enum Transport {
-    Socket(Box<Socket>),
+    Socket(SocketReader),
     Events(Box<ResponseStream>, Events),
 }
 
@@ -55,18 +44,19 @@ impl NewsStream {
         plain: bool,
     ) -> Result<NewsStream> {
         let purpose = Purpose { lasts: true, ..Purpose::default() };
-        let key = generate_key();
-        let upgrade = upgrade_fields(&key);
-        let ask = |fields| connection.ask(ApiRequest { path, fields, purpose, ..ApiRequest::default() });
-        let mut head = ask(if plain { &[] } else { &upgrade[..] }).await?;
-        if head.answer.status() == StatusCode::SWITCHING_PROTOCOLS && !plain {
-            let socket = socket(connection, head.answer, &key, MESSAGE_MAX_BYTES).await?;
-            connection.note_received();
-            return Ok(NewsStream { transport: Transport::Socket(Box::new(socket)), rules, works: false });
+        let mut head = None;
+        if !plain {
+            match Socket::open(connection, path, &[], MESSAGE_MAX_BYTES).await? {
+                Ok(Socket { reader, .. }) => {
+                    return Ok(NewsStream { transport: Transport::Socket(reader), rules, works: false });
+                }
+                Err(other) => head = Some(other).filter(|other| !UNKNOWN.contains(&other.answer.status())),
+            }
         }
-        if UNKNOWN.contains(&head.answer.status()) && !plain {
-            head = ask(&[]).await?;
-        }
+        let head = match head {
+            Some(head) => head,
+            None => connection.ask(ApiRequest { path, purpose, ..ApiRequest::default() }).await?,
+        };
         let answer = Box::new(connection.expect_type(head, EVENTS, purpose).await?);
         Ok(NewsStream { transport: Transport::Events(answer, Events::default()), rules, works: false })
     }
@@ -107,7 +97,17 @@ impl NewsStream {
 
     async fn notification(&mut self, connection: &ApiClient) -> Result<WireNews> {
         let notification = match &mut self.transport {
-            Transport::Socket(socket) => message(connection, socket, &mut self.works).await?,
+            Transport::Socket(socket) => loop {
+                let received = socket.receive(connection).await?;
+                self.works = true;
+                match received {
+                    Received::Closed { .. } => break None,
+                    // An unknown message is from a later version. It counts as a change, and the change feed
+                    // will show more.
+                    Received::Text(text) => break Some(serde_json::from_str(&text).unwrap_or_default()),
+                    Received::Beat | Received::Binary(_) => {}
+                }
+            },
             Transport::Events(answer, events) => loop {
                 if let Some(notification) = events.complete.pop_front() {
                     break Some(notification);
@@ -120,56 +120,6 @@ impl NewsStream {
             },
         };
         notification.ok_or_else(|| connection.peer.unreachable("the event stream ended"))
-    }
-}
-
-/// Returns the header fields that ask for a WebSocket. Source: RFC 6455 § 4.1.
-pub(crate) fn upgrade_fields(key: &str) -> [(HeaderName, &str); 4] {
-    [
-        (header::CONNECTION, "Upgrade"),
-        (header::UPGRADE, "websocket"),
-        (header::SEC_WEBSOCKET_VERSION, "13"),
-        (header::SEC_WEBSOCKET_KEY, key),
-    ]
-}
-
-/// Returns the WebSocket of an upgraded connection, which takes messages of up to `message_max_bytes`.
-/// Source: RFC 6455 § 4.1.
-pub(crate) async fn socket(
-    connection: &ApiClient,
-    answer: Response<Incoming>,
-    key: &str,
-    message_max_bytes: usize,
-) -> Result<Socket> {
-    let accept = answer.headers().get(header::SEC_WEBSOCKET_ACCEPT).map(HeaderValue::as_bytes);
-    if accept != Some(derive_accept_key(key.as_bytes()).as_bytes()) {
-        return Err(connection.peer.invalid_response("a WebSocket response with a wrong key"));
-    }
-    let upgraded = hyper::upgrade::on(answer).await.map_err(|error| connection.peer.unreachable(error))?;
-    let config = WebSocketConfig::default()
-        .max_message_size(Some(message_max_bytes))
-        .max_frame_size(Some(message_max_bytes))
-        .read_buffer_size(MESSAGE_MAX_BYTES);
-    Ok(WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Client, Some(config)).await)
-}
-
-/// Returns the next notification; `None` at the end of the stream. Sets `works` when anything arrives, such
-/// as a ping.
-async fn message(connection: &ApiClient, socket: &mut Socket, works: &mut bool) -> Result<Option<WireNews>> {
-    loop {
-        let message = tokio::time::timeout(RESPONSE_TIMEOUT, socket.next()).await;
-        let message = message.map_err(|_| connection.peer.timed_out())?.transpose();
-        let message = message.map_err(|error| connection.peer.unreachable(error))?;
-        connection.note_received();
-        let Some(message) = message else { return Ok(None) };
-        *works = true;
-        match message {
-            Message::Close(_) => return Ok(None),
-            // An unknown message is from a later version. It counts as a change, and the change feed will
-            // show more.
-            Message::Text(text) => return Ok(Some(serde_json::from_str(&text).unwrap_or_default())),
-            _ => {}
-        }
     }
 }
 

@@ -5,11 +5,10 @@
 
 use super::code::{RoomCode, RoomKeys};
 use crate::connection::{ApiClient, ApiRequest, JSON, Purpose, ResponseHead};
-use crate::news_stream::{Socket, socket, upgrade_fields};
 use crate::response_timeout::RESPONSE_TIMEOUT;
+use crate::socket::{Received, Socket, SocketReader};
 use crate::tls::DistrustedCertificate;
 use crate::transfer::TransferParts;
-use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use http::{HeaderName, Method, StatusCode, header};
 use larder_core::percent::encoded;
@@ -28,8 +27,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
-use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 
 /// The longest message of the server, in bytes.
 const MESSAGE_MAX_BYTES: usize = 4 << 20;
@@ -252,25 +249,28 @@ impl<'a> Participant<'a> {
         Ok(())
     }
 
-    async fn open_socket(&self) -> Result<Socket> {
-        let key = generate_key();
-        let head = self.ask(Method::GET, &self.path("/ws"), &upgrade_fields(&key), Vec::new()).await?;
-        if head.answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return socket(self.client, head.answer, &key, MESSAGE_MAX_BYTES).await;
-        }
-        let refused = self.client.expect_type(head, "", Purpose::default()).await.err();
-        let refused = refused.unwrap_or_else(|| self.client.peer.invalid_response("no WebSocket"));
+    async fn open_socket(&self) -> Result<SocketReader> {
+        let token = self.token.borrow().clone();
+        let fields = [(HeaderName::from_static(ROOM_TOKEN_HEADER), token.as_str())];
+        let refused = match Socket::open(self.client, &self.path("/ws"), &fields, MESSAGE_MAX_BYTES).await? {
+            Ok(socket) => return Ok(socket.reader),
+            Err(head) => Socket::refusal(self.client, head).await,
+        };
         Err(refused.advise("rooms need WebSockets, which a proxy before the server has to pass on"))
     }
 
     /// Takes the next message. Returns true if it described the whole room.
-    async fn follow(&self, socket: &mut Socket, requested: &mpsc::Sender<PieceRequest>) -> Result<bool> {
-        let peer = &self.client.peer;
-        let message = timeout(RESPONSE_TIMEOUT, socket.next()).await.map_err(|_| peer.timed_out())?;
-        let text = match message.transpose().map_err(|error| peer.unreachable(error))? {
-            Some(Message::Text(text)) => text,
-            None | Some(Message::Close(_)) => return Err(peer.unreachable("it has closed the connection")),
-            Some(_) => return Ok(false),
+    async fn follow(
+        &self,
+        socket: &mut SocketReader,
+        requested: &mpsc::Sender<PieceRequest>,
+    ) -> Result<bool> {
+        let text = match socket.receive(self.client).await? {
+            Received::Text(text) => text,
+            Received::Closed { .. } => {
+                return Err(self.client.peer.unreachable("it has closed the connection"));
+            }
+            Received::Beat | Received::Binary(_) => return Ok(false),
         };
         match serde_json::from_str(&text).unwrap_or(RoomMessage::Unknown) {
             RoomMessage::RoomState(RoomEntry { participant_id, participants, transfers, .. }) => {
