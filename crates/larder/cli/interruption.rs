@@ -1,7 +1,7 @@
 //! Lets a run end at a signal, so that it can say what it has done.
 
 use crate::cli::failure::exit_code;
-use crate::daemon::signals::{Signals, Wake};
+use crate::daemon::signals::{BlockingSignals, Wake};
 use larder_core::{Error, ErrorKind, Result};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ const END_WAIT: Duration = Duration::from_secs(5);
 
 /// Calls `end` at a signal, to end the calls to the server, and so the run. The result is true from then on.
 pub fn end_calls(end: Box<dyn Fn() + Send>) -> Result<Arc<AtomicBool>> {
-    let mut signals = Signals::listen()?;
+    let mut signals = BlockingSignals::listen()?;
     let was_interrupted = Arc::new(AtomicBool::new(false));
     let is_over = was_interrupted.clone();
     let wait = move || {

@@ -4,6 +4,7 @@
 
 use super::http_server::{self, HttpServer};
 use super::ready::Ready;
+use super::signals::{Signals, Wake};
 use super::{sd_notify, upkeep};
 use crate::config::StoreSettings;
 use crate::config::recorded::recorded;
@@ -24,7 +25,6 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -297,36 +297,6 @@ async fn watchdog(period: Duration, operator: Arc<Operator>) {
     }
 }
 
-/// The signals that the process handles.
-pub(super) struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-    hangup: Signal,
-}
-
-impl Signals {
-    pub(super) fn listen() -> Result<Self> {
-        let listen = |kind| signal(kind).map_err(|e| Error::io("signal handler", e));
-        let terminate = listen(SignalKind::terminate())?;
-        let interrupt = listen(SignalKind::interrupt())?;
-        Ok(Self { terminate, interrupt, hangup: listen(SignalKind::hangup())? })
-    }
-
-    /// Returns at a signal that ends the process.
-    pub(super) async fn stop(&mut self) {
-        while !self.is_stop().await {}
-    }
-
-    /// Waits for a signal, and returns false for SIGHUP.
-    async fn is_stop(&mut self) -> bool {
-        tokio::select! {
-            _ = self.terminate.recv() => true,
-            _ = self.interrupt.recv() => true,
-            _ = self.hangup.recv() => false,
-        }
-    }
-}
-
 fn reload(tls: Option<&Tls>) {
     match tls.map(Tls::reload) {
         None => {}
@@ -349,8 +319,8 @@ impl Daemon {
         let mut checks = tokio::time::interval(MOUNT_CHECK);
         loop {
             tokio::select! {
-                is_stop = signals.is_stop() => {
-                    if is_stop {
+                wake = signals.receive() => {
+                    if wake == Wake::Stop {
                         return;
                     }
                     reload(self.tls.as_deref());

@@ -4,7 +4,8 @@
 //! nothing of a former owner is left: no socket, no cache, and no thread that still waits. To the store, that
 //! is a crash, and all that was acknowledged is in the database.
 
-use super::run::{self, DaemonPlan, Signals};
+use super::run::{self, DaemonPlan};
+use super::signals::Signals;
 use super::standby::{self, Pauses, StandbyPlan};
 use super::{http_server, sd_notify};
 use crate::config::copy::CopyConfig;

@@ -12,7 +12,7 @@ use crate::config::data_directory::{holds_drive, make_private};
 use crate::control::client;
 use crate::daemon::ready::Ready;
 use crate::daemon::sd_notify;
-use crate::daemon::signals::{Signals, Wake};
+use crate::daemon::signals::{BlockingSignals, Wake};
 use crate::drive::mount_table;
 use crate::drive::projects_folder::ProjectsFolder;
 use crate::remote::credentials::RegisteredServer;
@@ -58,7 +58,7 @@ pub struct MountAllPlan {
 /// `Exists` if another process does the same; `Unavailable` if no project can be mounted; errors from the
 /// first contact with the server, and from unmounting.
 pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
-    let mut signals = Signals::listen()?;
+    let mut signals = BlockingSignals::listen()?;
     let follower = ProjectFollower::new(RegisteredServer::load(&plan.server)?.connection()?);
     if holds_drive(&plan.data) {
         let what = format!("{} holds a drive", plan.data.display());
@@ -93,7 +93,7 @@ pub fn place_of(data: &Path) -> Option<PathBuf> {
 }
 
 /// Locks the folder of the data directories.
-fn lock(plan: &MountAllPlan, signals: &mut Signals) -> Result<File> {
+fn lock(plan: &MountAllPlan, signals: &mut BlockingSignals) -> Result<File> {
     let path = plan.data.join(LOCK);
     let failed = |e| Error::io(path.display().to_string(), e);
     let lock = File::options().create(true).truncate(false).write(true).open(&path).map_err(failed)?;
@@ -156,7 +156,7 @@ impl AllProjects<'_> {
     }
 
     /// Keeps the projects mounted until the process is to end.
-    fn follow(&mut self, follower: &Arc<ProjectFollower>, signals: &mut Signals) -> Result<()> {
+    fn follow(&mut self, follower: &Arc<ProjectFollower>, signals: &mut BlockingSignals) -> Result<()> {
         let _asking = follower.start()?;
         let watchdog = sd_notify::watchdog_period();
         let mut notified = tick();

@@ -4,7 +4,7 @@ use crate::cli::context::CliContext;
 use crate::cli::target;
 use crate::config::options::Common;
 use crate::daemon::sd_notify;
-use crate::daemon::signals::{Signals, Wake};
+use crate::daemon::signals::{BlockingSignals, Wake};
 use crate::remote::credentials::RegisteredServer;
 use larder_core::Result;
 use larder_drive::Clock;
@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// # Errors
 /// Errors from [`target::server`] and from reading the log-ins, and with `once` from reaching a server.
 pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<ExitCode> {
-    let mut signals = Signals::listen()?;
+    let mut signals = BlockingSignals::listen()?;
     let mut urls = RegisteredServer::known();
     if server.is_some() || urls.is_empty() {
         // Without a log-in, this error says what to do.
