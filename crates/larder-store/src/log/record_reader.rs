@@ -91,6 +91,25 @@ impl RecordReader {
         Ok(is_whole(header, &bytes).then_some(bytes))
     }
 
+    /// Returns true if all further records have valid headers, and those that `needs_payload` selects have
+    /// their payloads. What cannot be read is not intact. With `end_offset`, the records must reach that far,
+    /// and later ones do not count.
+    pub(crate) fn is_intact(
+        mut self,
+        end_offset: Option<u32>,
+        needs_payload: impl Fn(&Header) -> bool,
+    ) -> bool {
+        let end = end_offset.map_or(self.len, u64::from);
+        while u64::from(self.at.offset()) < end {
+            let Ok(Some(header)) = self.header() else { return false };
+            if needs_payload(&header) && !self.payload(&header).is_ok_and(|found| found.is_some()) {
+                return false;
+            }
+            self.skip(&header);
+        }
+        true
+    }
+
     /// Moves to the position after the record of `header`.
     pub(crate) fn skip(&mut self, header: &Header) {
         if header.kind == RecordKind::Chunk && header.stored_len as usize > WINDOW_MIN_BYTES {

@@ -274,15 +274,9 @@ pub(super) fn encoded_head(segments: &Segments, number: u32) -> Result<Option<Ve
 
 /// Returns true if all of segment `number` but its long payloads is intact on the disk.
 fn has_intact_head(segments: &Segments, number: u32) -> Result<bool> {
-    let mut records = RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
-    while !records.at_end() {
-        let Ok(Some(header)) = records.header() else { return Ok(false) };
+    let records = RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
+    Ok(records.is_intact(None, |header| {
         let is_long = header.kind == RecordKind::Chunk && header.stored_len >= LONG_BYTES;
-        let has_payload = !is_long && header.kind != RecordKind::Commit;
-        if has_payload && !records.payload(&header).is_ok_and(|found| found.is_some()) {
-            return Ok(false);
-        }
-        records.skip(&header);
-    }
-    Ok(true)
+        !is_long && header.kind != RecordKind::Commit
+    }))
 }

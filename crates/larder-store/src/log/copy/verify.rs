@@ -153,17 +153,8 @@ pub(super) fn fetch_all(parts: &SenderParts, pace: Pace<'_>) -> Result<()> {
 /// Returns true if the disk has all records of segment `number` that touch `range`.
 fn is_intact(parts: &SenderParts, number: u32, range: &Range<u32>) -> Result<bool> {
     let span = LogPosition::first_in(number)..parts.engine.appender.end();
-    let mut records = match RecordReader::open(&parts.engine.segments, span) {
-        Err(error) if error.kind() == ErrorKind::Corrupt => return Ok(false),
-        opened => opened?,
-    };
-    while records.position().offset() < range.end {
-        let Ok(Some(header)) = records.header() else { return Ok(false) };
-        if header.end().offset() > range.start && !records.payload(&header).is_ok_and(|found| found.is_some())
-        {
-            return Ok(false);
-        }
-        records.skip(&header);
+    match RecordReader::open(&parts.engine.segments, span) {
+        Err(error) if error.kind() == ErrorKind::Corrupt => Ok(false),
+        opened => Ok(opened?.is_intact(Some(range.end), |header| header.end().offset() > range.start)),
     }
-    Ok(true)
 }

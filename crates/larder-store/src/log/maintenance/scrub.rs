@@ -80,15 +80,8 @@ fn recheck_all_quarantined(log: &Maintenance<'_>, scrubbed: &mut ScrubStats) -> 
 
 /// Returns true if the headers and the META records of segment `number` are intact.
 fn has_intact_head(log: &Maintenance<'_>, number: u32, end: LogPosition) -> Result<bool> {
-    let mut records = RecordReader::open(log.segments, LogPosition::first_in(number)..end)?;
-    while !records.at_end() {
-        let Ok(Some(header)) = records.header() else { return Ok(false) };
-        if header.kind == RecordKind::Meta && !records.payload(&header).is_ok_and(|found| found.is_some()) {
-            return Ok(false);
-        }
-        records.skip(&header);
-    }
-    Ok(true)
+    let records = RecordReader::open(log.segments, LogPosition::first_in(number)..end)?;
+    Ok(records.is_intact(None, |header| header.kind == RecordKind::Meta))
 }
 
 fn scrub_segment(
