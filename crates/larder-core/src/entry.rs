@@ -1,5 +1,6 @@
 //! Entries: changes of a drive that a device sends to its server, with the times of the nodes.
 
+use crate::time::DAY_NS;
 use crate::{Head, NodeId, OpId, OutboxStep, Timestamp};
 
 /// The most steps of one [`OutboxEntry`].
@@ -7,7 +8,7 @@ pub const STEPS_MAX: usize = 256;
 
 /// The maximum time by which a device's ctime may be ahead of the server's clock: 24 hours, which is more
 /// than a wrong time zone causes.
-pub const AHEAD_MAX_NS: i64 = 24 * 3600 * 1_000_000_000;
+pub const AHEAD_MAX_NS: i64 = DAY_NS;
 
 /// An entry of the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -48,4 +48,4 @@ pub use ref_counts::RefCounts;
 pub use role::Role;
 pub use step::{CREATE_XATTRS_BYTES, Location, OutboxStep, Removal, Touched};
 pub use stop::Stop;
-pub use time::Timestamp;
+pub use time::{DAY_NS, HOUR_NS, MINUTE_NS, SECOND_NS, Timestamp};

@@ -4,12 +4,13 @@
 //! locks, privileges and quotas.
 
 use crate::Clock;
+use larder_core::DAY_NS;
 use larder_store::{Catalog, ChunkStore};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The default retention of history: 30 days.
-const HISTORY_NS: i64 = 30 * 24 * 3600 * 1_000_000_000;
+const HISTORY_NS: i64 = 30 * DAY_NS;
 
 /// The components of a drive.
 #[derive(Clone)]

@@ -6,12 +6,8 @@
 //!
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
-use larder_core::Timestamp;
+use larder_core::{DAY_NS, HOUR_NS, Timestamp};
 
-/// An hour in nanoseconds.
-pub const HOUR_NS: i64 = 3600 * 1_000_000_000;
-/// A day in nanoseconds.
-pub const DAY_NS: i64 = 24 * HOUR_NS;
 /// The most by which a clock may leap in one boot, however long things are kept.
 const LEAP_MAX_NS: i64 = 15 * DAY_NS;
 /// The uptime until which the clock may leap again. A machine whose clock stops without power gets the time

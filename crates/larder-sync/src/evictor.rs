@@ -4,7 +4,7 @@
 //! the maintenance jobs.
 
 use crate::outbox::MirrorStore;
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, NodeId, NodeKind, Result};
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, MINUTE_NS, NodeId, NodeKind, Result};
 use larder_drive::maintenance::{Maintenance, MaintenanceLock};
 use larder_drive::{DeviceRules, Drive, Pinned, Stoppable, Subtree, Worker};
 use larder_policy::rules::{Decision, Placement};
@@ -42,7 +42,7 @@ const CHECK_SHARE: u32 = 10;
 /// If nothing else may go, local history is purged in steps: each keeps an eighth of the previous age.
 const HISTORY_STEP: i64 = 8;
 /// From this age on, the next step purges all history.
-const HISTORY_MIN_NS: i64 = 60 * 1_000_000_000;
+const HISTORY_MIN_NS: i64 = MINUTE_NS;
 /// Maximum number of changes during an eviction that are examined one by one.
 const CHANGED_MAX: usize = 10_000;
 

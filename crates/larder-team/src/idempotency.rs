@@ -9,8 +9,8 @@
 //! are derived from the client's Idempotency-Key, which is not stored.
 
 use crate::records::{Precondition, RecordChanges, Records, Stored, Versioned};
-use crate::{DAY_NS, ServiceParts, retry};
-use larder_core::{Error, OpId, Result, Sealer, Timestamp};
+use crate::{ServiceParts, retry};
+use larder_core::{DAY_NS, Error, OpId, Result, Sealer, Timestamp};
 use larder_drive::{Drive, KeyedLock, KeyedLocks};
 use larder_store::Durability;
 use larder_store::catalog::RecordTable;

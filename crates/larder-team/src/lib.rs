@@ -73,13 +73,12 @@ pub use uploads::{
     NewUpload, NumberedPiece, PieceWriter, Pieces, UploadDestination, UploadSettings, UploadStatus, Uploads,
 };
 
-use larder_core::{Error, ErrorKind, ProjectNumber, Result};
+use larder_core::{DAY_NS, Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::{Clock, Drive, retry_on_conflict};
 use larder_store::ProjectStore;
 use seal_key::SealKey;
 use std::sync::Arc;
 
-const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
 /// How long events of the audit log are kept by default: a year.
 const AUDIT_NS: i64 = 365 * DAY_NS;
 

@@ -10,8 +10,8 @@ use crate::records::{
     AuditEvent, FormerHistory, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, Records,
     Versioned, names_of_changed, unknown_project,
 };
-use crate::{DAY_NS, ServiceParts, retry};
-use larder_core::{Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
+use crate::{ServiceParts, retry};
+use larder_core::{DAY_NS, Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::Drive;
 use larder_messages::{NewProject, ProjectChange};
 use larder_protocol::QuotaSpace;

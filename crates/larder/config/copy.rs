@@ -6,13 +6,11 @@ use super::copy_record::{CopyNumbers, Credentials};
 use super::key_file::{key_in, read_key};
 use super::options::CopyOptions;
 use crate::time::duration_ns;
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, SECOND_NS};
 use larder_engines::s3::S3Url;
 use larder_policy::parse_size;
 use std::ops::RangeInclusive;
 
-/// Nanoseconds per second.
-const SECOND_NS: i64 = 1_000_000_000;
 /// Bounds of `--copy-lag`, in seconds.
 const LAG_S: RangeInclusive<i64> = 1..=86_400;
 /// Bounds of `--copy-keep`, in seconds. A restore that has begun needs its objects for a while.

@@ -24,7 +24,7 @@ pub mod server;
 pub mod shown;
 
 use copy_record::DriveCopy;
-use larder_core::{Error, Result};
+use larder_core::{DAY_NS, Error, Result};
 use larder_drive::fetch;
 use larder_policy::parse_size;
 use larder_sync::ConflictPolicy;
@@ -44,8 +44,6 @@ const READER_DEADLINE_MAX_S: u32 = 3600;
 const CACHE_SIZE_MIN_BYTES: u64 = 64 << 20;
 /// Maximum of `--history-days` and `--audit-days`: a hundred years.
 const DAYS_MAX: u32 = 36_500;
-/// Nanoseconds per day.
-const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
 
 /// The configuration file. Each key is also a flag.
 #[derive(Debug, Default, Deserialize)]

@@ -1,8 +1,9 @@
 //! The settings of a server that decide who can use it and how much. The audit log names those that have
 //! changed since the last start.
 
+use super::StoreSettings;
 use super::server::ServerSettings;
-use super::{DAY_NS, StoreSettings};
+use larder_core::DAY_NS;
 use larder_http::tls::CertificateSource;
 use std::collections::BTreeMap;
 

@@ -3,8 +3,9 @@
 //! Each setting is listed here by name, so that a setting that is added later is not published by accident.
 //! For settings with text, such as paths, only the fact that they are set is shown.
 
+use super::StoreSettings;
 use super::server::ServerSettings;
-use super::{DAY_NS, StoreSettings};
+use larder_core::DAY_NS;
 use larder_http::tls::CertificateSource;
 use serde_json::{Value, json};
 

@@ -3,12 +3,11 @@
 use crate::config::copy_record::{DriveCopy, KEY_FILE};
 use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
+use larder_core::SECOND_NS;
 use larder_store::log::copy::CopyRole;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// Nanoseconds per second.
-const SECOND_NS: i64 = 1_000_000_000;
 /// A copy is late if its oldest unsent byte has waited this much longer than it should, in seconds. A large
 /// upload or a short fault takes less.
 const LATE_S: u64 = 300;

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
 use larder_api::AuthError;
-use larder_core::ErrorKind;
+use larder_core::{DAY_NS, ErrorKind};
 use larder_store::catalog::{RecordRange, RecordScan, RecordTable};
 use larder_store::faulty::StoreCall;
 use larder_team::Caller;
@@ -36,7 +36,6 @@ use std::sync::mpsc;
 
 /// The password of the users of [`World`].
 const SECRET: &str = "secret";
-const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
 const KEY: (&str, &str) = ("Idempotency-Key", "8b1c8c4e-0b0f-4f3a-9c59-d1f3b7c9a001");
 
 /// Logs in with the password.

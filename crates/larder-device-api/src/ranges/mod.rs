@@ -9,7 +9,7 @@ use crate::Service;
 use gap::{Gap, range_with_nodes};
 use http::{Response, StatusCode, request};
 use larder_api::{BODY_BYTES, Body, Failure, Incoming, answer};
-use larder_core::{Error, ErrorKind, NodeId, ProjectNumber, RANGE_BITS, Result, Timestamp};
+use larder_core::{DAY_NS, Error, ErrorKind, NodeId, ProjectNumber, RANGE_BITS, Result, Timestamp};
 use larder_drive::{Actor, Door, Drive};
 use larder_protocol::WireRange;
 use larder_store::catalog::RawTable;
@@ -35,7 +35,7 @@ const FORGOTTEN_MAX: u32 = 2048;
 /// The most by which the clock may be ahead of known time and still decide which ranges are granted.
 /// Known time stays behind after the restore of an old backup. A clock that is wrong by this much skips fewer
 /// ranges than a stretch of skipped ones has, so they are granted in sequence: none is lost.
-const AHEAD_MAX_NS: i64 = 2 * 365 * 24 * 3600 * 1_000_000_000;
+const AHEAD_MAX_NS: i64 = 2 * 365 * DAY_NS;
 /// 2026-01-01T00:00:00Z, in seconds of Unix time.
 const SINCE_S: i64 = 1_767_225_600;
 /// Ranges that one user's devices can receive in an hour of uptime. Using up all ranges takes at least 30

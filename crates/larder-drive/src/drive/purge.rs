@@ -6,8 +6,7 @@
 
 use super::shared_time::SharedTime;
 use crate::{Clock, Commits};
-use larder_core::{Result, Timestamp};
-use larder_policy::known_time::HOUR_NS;
+use larder_core::{HOUR_NS, Result, Timestamp};
 use larder_store::{Catalog, Commit, Durability, Op};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

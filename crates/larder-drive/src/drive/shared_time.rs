@@ -4,8 +4,8 @@
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
 use crate::{Clock, DriveParts};
-use larder_core::{Result, Timestamp};
-use larder_policy::known_time::{DAY_NS, HOUR_NS, KnownTime, leap_max_ns};
+use larder_core::{DAY_NS, HOUR_NS, Result, Timestamp};
+use larder_policy::known_time::{KnownTime, leap_max_ns};
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::{KNOWN_TIME, KNOWN_UPTIME};
 use larder_store::{Catalog, Commit, Durability, Op};

@@ -2,13 +2,13 @@
 
 use super::states::RestorePoint;
 use crate::History;
-use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, stop};
+use larder_core::{DrivePath, Error, ErrorKind, MINUTE_NS, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::DirEntry;
 use larder_store::catalog::{Author, PAGE, paged};
 use std::collections::{BTreeMap, HashMap};
 
 /// Changes by one author that follow one another faster than this, in nanoseconds, are one moment for people.
-const MOMENT_NS: i64 = 60 * 1_000_000_000;
+const MOMENT_NS: i64 = MINUTE_NS;
 /// The most times of changes that are kept in memory. Beyond it, the oldest ones are left out.
 const TIMES_MAX: usize = 1 << 20;
 

@@ -3,13 +3,13 @@
 
 use super::batches::{RestoreBatches, content_of, unfinished_restore};
 use crate::{Actor, History};
-use larder_core::{Error, Location, Name, Node, NodeId, OpId, Result, Timestamp, existing};
+use larder_core::{Error, Location, MINUTE_NS, Name, Node, NodeId, OpId, Result, Timestamp, existing};
 use larder_store::Op;
 use larder_store::catalog::{Deleted, PAGE, paged};
 
 /// Deletions at most this far apart, in nanoseconds, count as one. `rm -r` deletes the members first, and a
 /// busy disk may delay it. Restoring too much does less harm than restoring too little.
-const SAME_DELETION_NS: i64 = 60 * 1_000_000_000;
+const SAME_DELETION_NS: i64 = MINUTE_NS;
 
 /// The members of a folder to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,13 +6,11 @@ use crate::weekly_window::{DAY_MINUTES, WEEK_MINUTES, minute_of, minutes_of};
 use jiff::Timestamp as Instant;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone};
-use larder_core::{Error, Result, Timestamp};
+use larder_core::{Error, MINUTE_NS, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// A minute, in nanoseconds.
-const MINUTE_NS: i64 = 60_000_000_000;
 /// The number of days that are searched for the next run. At most 62 are needed, from 31 March to 31 May.
 const DAYS_MAX: usize = 70;
 /// The longest window, in bytes. It is parsed for each run.

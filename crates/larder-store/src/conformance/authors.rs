@@ -3,9 +3,9 @@
 use super::history::purge;
 use super::{Case, ROOT, Session, create, set_content};
 use crate::catalog::{Author, Commit, Durability, NodeTimes, Op};
-use larder_core::{NodeId, NodeKind, Timestamp};
+use larder_core::{DAY_NS, NodeId, NodeKind, Timestamp};
 
-const YEAR_NS: i64 = 365 * 24 * 3600 * 1_000_000_000;
+const YEAR_NS: i64 = 365 * DAY_NS;
 
 pub(super) const CASES: &[Case] = &[
     ("each change has its author, whatever the clock says", each_change_has_its_author),

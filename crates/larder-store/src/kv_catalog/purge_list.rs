@@ -3,18 +3,18 @@
 use super::{each, keys};
 use crate::catalog::{Arrival, Deleted, FormerName, OldVersion, Op};
 use crate::kv::Kv;
-use larder_core::{Result, Timestamp};
+use larder_core::{DAY_NS, Result, Timestamp};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
 
 /// The shortest time for which idempotency keys are kept, in nanoseconds: 30 days. A device that missed a
 /// response sends its entry again. Without the key, it would take its own change for a conflict.
-const OPERATIONS_KEPT_NS: i64 = 30 * 24 * 3600 * 1_000_000_000;
+const OPERATIONS_KEPT_NS: i64 = 30 * DAY_NS;
 
 /// The shortest time for which authors are kept, in nanoseconds: a year. People also ask who made the present
 /// version of a file, which may be older than the history.
-const AUTHORS_KEPT_NS: i64 = 365 * 24 * 3600 * 1_000_000_000;
+const AUTHORS_KEPT_NS: i64 = 365 * DAY_NS;
 
 /// The most keys of versions, and of deleted nodes, that one search collects: 10 MB.
 const EXPIRED_MAX: usize = 65_536;

@@ -4,12 +4,12 @@
 use super::local;
 use super::server_state::ServerState;
 use crate::outbox::MirrorStore;
-use larder_core::{Node, NodeId, NodeWithXattrs, QueuedEntry, Result, existing};
+use larder_core::{DAY_NS, Node, NodeId, NodeWithXattrs, QueuedEntry, Result, existing};
 use larder_store::catalog::{Location, OutboxStep, PAGE, entries, paged};
 
 /// The longest time from the creation of a file to its last change here, in nanoseconds, with which it counts
 /// as new: a day. Programs rename a new file once it is complete.
-const NEW_MAX_NS: i64 = 24 * 3600 * 1_000_000_000;
+const NEW_MAX_NS: i64 = DAY_NS;
 
 /// The node or name that the searched steps touch.
 #[derive(Clone, Copy)]

@@ -6,7 +6,7 @@ use super::journal::JournalRecord;
 use super::root::{MARK, Root, TRASH};
 use super::round::Round;
 use larder_core::name::NAME_MAX_BYTES;
-use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp};
+use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, Result, Timestamp};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{below, is_below, joined, name, parent};
 use larder_policy::folder_sync::{ItemContent, Row, SideState, TreePath};
@@ -27,7 +27,7 @@ pub(super) const FOLDER: &str = "conflicts";
 /// The end of the names of these files.
 const SUFFIX: &str = ".json";
 /// How long a conflict is listed if its other content is a version at the server.
-const LISTED_NS: i64 = 30 * 24 * 3600 * 1_000_000_000;
+const LISTED_NS: i64 = 30 * DAY_NS;
 
 /// A file that was changed on both sides. Both contents were kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

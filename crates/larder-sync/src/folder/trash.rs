@@ -9,9 +9,9 @@
 
 use super::entry::LocalEntry;
 use super::root::{PARTS, Root, TRASH};
-use larder_core::{Result, Timestamp};
+use larder_core::{DAY_NS, Result, Timestamp};
 use larder_drive::Clock;
-use larder_policy::known_time::{DAY_NS, KnownTime, leap_max_ns};
+use larder_policy::known_time::{KnownTime, leap_max_ns};
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;

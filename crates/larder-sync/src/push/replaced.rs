@@ -6,14 +6,14 @@
 
 use super::batch::Batch;
 use super::uploader::Uploader;
-use larder_core::{QueuedEntry, Result, existing};
+use larder_core::{DAY_NS, QueuedEntry, Result, existing};
 use larder_store::catalog::OutboxStep;
 
 /// Smaller contents are sent at once, which costs about as much as a request.
 const ASKED_MIN_BYTES: u64 = 64 << 10;
 /// The age at which the server may have forgotten that it has applied an entry: a day less than the 30 days
 /// for which it remembers that, because its clock may differ.
-const FORGOTTEN_NS: i64 = 29 * 24 * 3600 * 1_000_000_000;
+const FORGOTTEN_NS: i64 = 29 * DAY_NS;
 
 impl Uploader {
     /// Sends an entry of `batch` without its chunks if its content is out of date. Returns true if the outbox

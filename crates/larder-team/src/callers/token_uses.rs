@@ -2,10 +2,9 @@
 //! nothing.
 
 use super::Callers;
-use crate::DAY_NS;
 use crate::callers::Caller;
 use crate::records::{BrowserSession, LastUse, Precondition, RecordChanges, Token, Versioned};
-use larder_core::{Result, Timestamp};
+use larder_core::{DAY_NS, Result, Timestamp};
 use larder_store::Durability;
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -4,12 +4,12 @@
 mod held;
 mod quota;
 
+use crate::TeamParts;
 use crate::cache::Cache;
 use crate::callers::SERVER;
 use crate::holders::Holders;
 use crate::records::{Project, Records, Versioned, unknown_project};
-use crate::{DAY_NS, TeamParts};
-use larder_core::{ChunkId, DrivePath, ProjectNumber, Result};
+use larder_core::{ChunkId, DAY_NS, DrivePath, ProjectNumber, Result};
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HeldContent, RawTable, records};

@@ -16,8 +16,8 @@ use crate::records::{
     Account, AuditEvent, Invite, Precondition, Prepared, Project, REMOVED_AT_ONCE, RecordChanges, RecordPage,
     Records, Token, UnknownFields, Versioned, of_project, unknown_project,
 };
-use crate::{DAY_NS, ServiceParts, retry};
-use larder_core::{Error, ProjectNumber, Result, Role, Timestamp};
+use crate::{ServiceParts, retry};
+use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_messages::{NewInvite, time};
 use larder_store::catalog::{RecordCursor, RecordRange};

@@ -8,13 +8,13 @@
 
 use super::LogIns;
 use crate::records::{Passkey, Precondition, RecordChanges, UnknownFields, Versioned};
-use larder_core::{Error, Result, Timestamp, hex};
+use larder_core::{Error, MINUTE_NS, Result, Timestamp, hex};
 use passki::UserVerificationRequirement::Required;
 use passki::{AuthenticationOptions, ClientData, Passki, RegistrationOptions, StoredPasskey};
 use serde_json::json;
 
 /// How long a challenge can be answered. Source: § 15.1, which recommends 5 to 10 minutes.
-const CHALLENGE_NS: i64 = 5 * 60 * 1_000_000_000;
+const CHALLENGE_NS: i64 = 5 * MINUTE_NS;
 /// The context of sealed challenges.
 const CHALLENGE: &str = "challenge of a passkey";
 /// The longest id of a credential, in bytes. Source: § 7.1.

@@ -6,13 +6,12 @@
 //! their events, and each replaces the record of the one before.
 
 use super::AuditEntry;
-use larder_core::{ProjectNumber, Timestamp};
+use larder_core::{HOUR_NS, ProjectNumber, Timestamp};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
 /// The most events of a user in an hour that have records of their own: less than 5 MB a day.
 const OWN_MAX: u32 = 200;
-const HOUR_NS: i64 = 3600 * 1_000_000_000;
 
 /// The events of the present hour. Those of admins are not among them: they matter most, and an admin can
 /// fill the disk in any case.

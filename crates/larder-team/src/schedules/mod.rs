@@ -16,7 +16,7 @@ use crate::records::{
 use crate::tokens::Tokens;
 use crate::{ServiceParts, retry};
 use jiff::tz::TimeZone;
-use larder_core::{Error, ErrorKind, Result, Timestamp};
+use larder_core::{Error, ErrorKind, HOUR_NS, Result, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_policy::schedule::Timing;
 use larder_store::catalog::{RecordCursor, RecordRange};
@@ -27,7 +27,7 @@ const SCHEDULES_MAX: u64 = 100;
 /// The longest path of a folder, in bytes. Source: PATH_MAX of Linux.
 const PATH_MAX_BYTES: usize = 4096;
 /// A run is not repeated if the clock is set back over its time by less than this.
-const SET_BACK_NS: i64 = 3600 * 1_000_000_000;
+const SET_BACK_NS: i64 = HOUR_NS;
 
 /// A schedule to make.
 #[derive(Clone, Debug)]

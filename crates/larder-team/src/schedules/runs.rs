@@ -11,14 +11,13 @@ use crate::records::{
     Versioned,
 };
 use crate::retry;
-use larder_core::{Error, Result, Timestamp};
+use larder_core::{Error, MINUTE_NS, Result, Timestamp};
 use larder_policy::retry::delay;
 use larder_policy::schedule::Timing;
 use larder_store::Durability;
 use larder_store::catalog::{RecordRange, RecordVersion};
 use std::time::Duration;
 
-const MINUTE_NS: i64 = 60 * 1_000_000_000;
 /// The duration of a lease after a report.
 const LEASE_NS: i64 = 5 * MINUTE_NS;
 /// The shortest time between two stored renewals of a lease.

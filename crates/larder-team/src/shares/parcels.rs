@@ -5,14 +5,14 @@ use super::ShareLinks;
 use crate::access::ProjectAction;
 use crate::records::{BY_END, Precondition, RecordChanges, ShareLink, Versioned};
 use crate::retry;
-use larder_core::{Error, ErrorKind, Node, Result, Role, Timestamp, existing};
+use larder_core::{Error, ErrorKind, HOUR_NS, Node, Result, Role, Timestamp, existing};
 use larder_drive::{Actor, Door};
 use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange, Unlink};
 use larder_store::{Durability, Expect, Op};
 use std::time::Duration;
 
 /// How long a parcel waits unless its maker names an end, in nanoseconds.
-pub(super) const PARCEL_NS: i64 = 3600 * 1_000_000_000;
+pub(super) const PARCEL_NS: i64 = HOUR_NS;
 
 /// Checks that a file can become a parcel. An older one was not uploaded for that, and may be the only copy.
 pub(super) fn check(file: &Node, downloads: Option<u64>, now: Timestamp) -> Result<()> {

@@ -20,8 +20,8 @@ use crate::holders::Holders;
 use crate::records::{
     LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Records, Stored, Transfer, Versioned,
 };
-use crate::{DAY_NS, ServiceParts, retry};
-use larder_core::{Error, Result, Role, Timestamp};
+use crate::{ServiceParts, retry};
+use larder_core::{DAY_NS, Error, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_policy::Tick;
 use larder_policy::transfer::{Parties, TransferEvent, TransferInput, TransferSource, TransferState};

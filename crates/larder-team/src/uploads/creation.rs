@@ -12,7 +12,9 @@ use crate::records::{
     GuardRecord, Precondition, Prepared, RecordChanges, UnknownFields, Upload, UploadState, Versioned,
     random_digits, unknown_project,
 };
-use larder_core::{DrivePath, Error, ErrorKind, FILE_MAX_BYTES, ProjectNumber, Result, Timestamp, existing};
+use larder_core::{
+    DrivePath, Error, ErrorKind, FILE_MAX_BYTES, MINUTE_NS, ProjectNumber, Result, Timestamp, existing,
+};
 use larder_drive::Drive;
 use larder_store::catalog::RecordRange;
 
@@ -29,7 +31,7 @@ const HASH_DIGITS: usize = 64;
 const PARTS_MAX: usize = 50;
 /// How long an upload is active after its last use: 5 minutes. A client that recovers from a network error
 /// continues before that.
-const ACTIVE_NS: i64 = 5 * 60 * 1_000_000_000;
+const ACTIVE_NS: i64 = 5 * MINUTE_NS;
 /// How many uploads a user may have open for each one that may be active.
 const OPEN_FOR_ACTIVE: u64 = 10;
 /// Bytes of the text that resumes an upload, before they become digits.

@@ -29,8 +29,8 @@ use crate::records::{
     Piece, Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadState, UploadedFile,
     Versioned, unknown_project,
 };
-use crate::{DAY_NS, ServiceParts, retry};
-use larder_core::{DrivePath, Error, ErrorKind, Location, ProjectNumber, Result, Timestamp};
+use crate::{ServiceParts, retry};
+use larder_core::{DAY_NS, DrivePath, Error, ErrorKind, Location, ProjectNumber, Result, Timestamp};
 use larder_drive::{Drive, KeyedLocks};
 use larder_store::Durability;
 use larder_store::catalog::{RecordCursor, RecordRange, RecordVersion};

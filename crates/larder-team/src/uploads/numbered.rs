@@ -9,8 +9,8 @@ use crate::callers::Caller;
 use crate::records::{
     Piece, Precondition, Receipt, RecordChanges, Stored, Upload, UploadState, UploadedFile, Versioned,
 };
-use crate::{DAY_NS, NewUpload, Pieces, retry};
-use larder_core::{Error, ErrorKind, Head, Result, Role};
+use crate::{NewUpload, Pieces, retry};
+use larder_core::{DAY_NS, Error, ErrorKind, Head, Result, Role};
 use larder_drive::{Drive, SealedUpload};
 use larder_store::Durability;
 use larder_store::catalog::RecordVersion;

@@ -10,9 +10,9 @@ use crate::callers::Caller;
 use crate::records::{
     Precondition, Receipt, RecordChanges, Records, Upload, UploadState, UploadedFile, Versioned,
 };
-use crate::{DAY_NS, retry};
+use crate::retry;
 use larder_core::{
-    ChunkId, DrivePath, Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing,
+    ChunkId, DAY_NS, DrivePath, Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing,
 };
 use larder_drive::{Actor, Door, Drive, SealedUpload, WriteTarget, store_hash, unless_awaited};
 use larder_store::Expect;

@@ -7,7 +7,7 @@ use super::{PIECES_MAX, UploadSession, UploadStatus, Uploads};
 use crate::callers::Caller;
 use crate::records::{Piece, Precondition, RecordChanges, Upload, Versioned};
 use crate::retry;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, MINUTE_NS, Result};
 use larder_drive::SealedUpload;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The longest numbered piece. Source: Nextcloud, "Chunked file upload", the maximum size of chunks.
 const NUMBERED_MAX_BYTES: u64 = 5 << 30;
 /// Pieces record the use of their upload once in this time: a minute.
-const USE_PAUSE_NS: i64 = 60 * 1_000_000_000;
+const USE_PAUSE_NS: i64 = MINUTE_NS;
 
 /// The key of an upload, and an offset in its file.
 type PieceKey = (Vec<u8>, u64);

@@ -4,11 +4,9 @@ use super::{SECRET, ok, send};
 use crate::callers::People;
 use crate::support::{Answer, World};
 use larder_api::AuthError;
-use larder_core::Role;
+use larder_core::{HOUR_NS, Role};
 use larder_team::{Caller, NewInvite, NewToken, Scopes, TokenKind};
 use serde_json::{Value, json};
-
-const HOUR_NS: i64 = 3600 * 1_000_000_000;
 
 /// What callers get: 0 if they may make the call, else the status. The callers are one without valid
 /// credentials, app passwords of the owner with the scopes `read` and `write`, a viewer, an editor, the

@@ -3,11 +3,9 @@
 use super::{caller, ok, send};
 use crate::callers::People;
 use crate::support::World;
-use larder_core::NodeId;
+use larder_core::{MINUTE_NS, NodeId};
 use larder_drive::{Actor, Door};
 use serde_json::{Value, json};
-
-const MINUTE_NS: i64 = 60 * 1_000_000_000;
 
 #[test]
 fn a_lock_binds_others_until_it_is_not_renewed() {

@@ -1,7 +1,8 @@
 //! Schedules over REST: what users set, and how a device carries them out.
 
-use super::{DAY_NS, KEY, caller, ok, send};
+use super::{KEY, caller, ok, send};
 use crate::support::World;
+use larder_core::DAY_NS;
 use larder_team::Caller;
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use super::budget::{Budget, Reservation};
 use super::staging::Staging;
 use super::stream::{AppendStream, Block, Cut};
 use crate::drive::unnamed_file::StagingDir;
-use larder_core::{Error, ErrorKind, Head, LazyManifest, ManifestEntry, Result, Timestamp};
+use larder_core::{Error, ErrorKind, Head, LazyManifest, MINUTE_NS, ManifestEntry, Result, Timestamp};
 use larder_store::Lease;
 use layer::{BackingStore, Fragment, Layer};
 use std::ops::{ControlFlow, Range};
@@ -74,7 +74,7 @@ pub(super) fn walk<B>(
 
 /// A version that one fsync publishes and the next replaces within this time is an intermediate one, which
 /// the history does not keep. Otherwise a database that commits each second would add 26 GB a day.
-const INTERIM_MAX_NS: i64 = 60 * 1_000_000_000;
+const INTERIM_MAX_NS: i64 = MINUTE_NS;
 
 /// The content of an open file. From the top down: `stream`, `live`, `frozen`, `base`.
 pub(super) struct OpenFileData {

@@ -1,7 +1,7 @@
 //! Tests the effect of closes, copies, other doors and full disks on open files.
 
 use super::world::{Backend, RDONLY, RDWR, ROOT, World, name, noise};
-use larder_core::{ErrorKind, Node, Timestamp};
+use larder_core::{ErrorKind, MINUTE_NS, Node, Timestamp};
 use larder_drive::{Actor, CommitEvent, MakeKind, OpenFlags, RenameFlags};
 use larder_store::catalog::Attrs;
 use std::sync::Arc;
@@ -110,7 +110,6 @@ fn a_removed_new_file_keeps_its_attributes() {
 
 #[test]
 fn contents_synced_within_a_minute_are_not_kept_as_versions() {
-    const MINUTE_NS: i64 = 60_000_000_000;
     let world = world();
     let id = world.put("database", b"from before").expect("the content is stored");
     let handle = world.open(id, RDWR);

@@ -5,12 +5,8 @@ use crate::log::copied::{CopiedLog, Objects, SealedObjects, Traffic};
 use crate::log::disk::Disk;
 use crate::log::format::superblock::Version;
 use crate::log::settings::LogParts;
-use larder_core::{Result, Timestamp};
+use larder_core::{DAY_NS, Result, SECOND_NS, Timestamp};
 use std::sync::Arc;
-
-pub(super) const SECOND_NS: i64 = 1_000_000_000;
-pub(super) const HOUR_NS: i64 = 3600 * SECOND_NS;
-pub(super) const DAY_NS: i64 = 24 * HOUR_NS;
 
 /// The place of a copy, and the dependencies that the program provides to it.
 #[derive(Clone)]

@@ -5,7 +5,7 @@
 //! as it was. So a name never stands for two contents.
 
 use super::ends;
-use super::parts::{CopyParts, CopyRole, CopyStatus, DAY_NS, HOUR_NS, SECOND_NS};
+use super::parts::{CopyParts, CopyRole, CopyStatus};
 use super::upload::{Draft, Snapshot};
 use crate::log::appender::Replica;
 use crate::log::copied::owners::{self, Owner};
@@ -13,7 +13,7 @@ use crate::log::copied::state::{self, CopyState, EndMark, Entry};
 use crate::log::copied::{CopiedLog, TailStore, in_parallel};
 use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
-use larder_core::{Error, Result, Timestamp, stop};
+use larder_core::{DAY_NS, Error, HOUR_NS, Result, SECOND_NS, Timestamp, stop};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;

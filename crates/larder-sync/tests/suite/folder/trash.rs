@@ -1,14 +1,12 @@
 //! The trash of a device keeps enough, but not too much, whatever its clock says.
 
 use super::{Device, devices};
-use larder_core::Timestamp;
+use larder_core::{DAY_NS, Timestamp};
 use larder_drive::Clock;
 use larder_sync::ConflictPolicy;
 use larder_sync::folder::folder_conflicts;
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
-
-const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
 
 /// Puts a file of this size into the trash, as an earlier run does.
 fn discard(device: &Device, run: &str, gib: u64) {

@@ -2,7 +2,7 @@
 
 use super::device::Device;
 use super::{ROOT, name, tree};
-use larder_core::{NodeContent, NodeKind, Result};
+use larder_core::{DAY_NS, NodeContent, NodeKind, Result};
 use larder_store::catalog::NewNode;
 use larder_store::kv::{KeyValue, Kv};
 use larder_store::memory::MemoryKv;
@@ -13,8 +13,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of files in each folder.
 const FILES: usize = 20;
-/// A day in nanoseconds.
-const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
 
 /// An index that counts the pairs that are read.
 struct Counted(MemoryKv, Arc<AtomicU64>);

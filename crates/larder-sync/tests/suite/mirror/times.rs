@@ -4,7 +4,7 @@
 use super::agreement::{Step, act, step};
 use super::device::{Device, head};
 use super::{ROOT, follow, name, tree};
-use larder_core::{ErrorKind, NodeContent, NodeId, NodeKind, Timestamp};
+use larder_core::{ErrorKind, HOUR_NS, NodeContent, NodeId, NodeKind, Timestamp};
 use larder_protocol::Refused;
 use larder_store::catalog::{AHEAD_MAX_NS, Attrs, CatalogFeed, CatalogHistory, NewNode, Unlink, commit_of};
 use larder_store::{Catalog, Commit, Durability, Op};
@@ -301,8 +301,6 @@ fn times_of_unchanged_nodes_are_ignored() {
         .run(Op::Unlink { parent: ROOT, name: name("other"), what: Unlink::Tree })
         .expect("the change is committed");
 }
-
-const HOUR_NS: i64 = 3_600_000_000_000;
 
 proptest! {
     #[test]
