@@ -8,7 +8,7 @@ use larder_core::{Error, Result};
 use larder_messages::{
     ROOM_NO_ACTIVITY, ROOM_SENDER_LEFT, RoomFile, RoomMessage, RoomStatus, RoomTransfer, time,
 };
-use larder_policy::transfer::TransferInput;
+use larder_policy::transfer::{TransferInput, fine_percent_of};
 use larder_policy::{FileTransfer, Tick, TransferMeter, TransferSource, TransferState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,7 +163,6 @@ impl Transfer {
         let done = self.state.done_bytes();
         let speed = if status == RoomStatus::Active { self.meter.speed_bytes_per_s(now) } else { 0 };
         let is_whole = status == RoomStatus::Completed;
-        let hundredths = (done as f64 * 10_000.0 / file_size.max(1) as f64).round().min(9_999.0);
         let waiting_for = if self.is_sender_away() {
             Some(self.entry.sender_id.clone())
         } else {
@@ -173,7 +172,7 @@ impl Transfer {
             status,
             bytes_transferred: done,
             chunks_sent: if is_whole { total_chunks } else { done / u64::from(chunk_size) },
-            progress_percent: if is_whole { 100.0 } else { hundredths / 100.0 },
+            progress_percent: if is_whole { 100.0 } else { fine_percent_of(done, file_size).min(99.99) },
             speed_bytes_per_s: speed,
             eta_seconds: (speed > 0).then(|| (file_size - done).div_ceil(speed)),
             waiting_for,

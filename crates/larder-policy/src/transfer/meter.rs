@@ -68,9 +68,25 @@ pub fn percent_of(part: u64, whole: u64) -> u64 {
     if whole == 0 { 100 } else { u64::try_from(u128::from(part) * 100 / u128::from(whole)).unwrap_or(100) }
 }
 
+/// Returns a part of a file in percent, rounded to two decimals. Only the whole file is 100 %.
+pub fn fine_percent_of(part: u64, whole: u64) -> f64 {
+    let whole = whole.max(1);
+    let hundredths = (u128::from(part) * 10_000 + u128::from(whole / 2)) / u128::from(whole);
+    let most = if part < whole { 9_999 } else { 10_000 };
+    hundredths.min(most) as f64 / 100.0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_whole_file_is_complete() {
+        let all =
+            [fine_percent_of(10 << 20, 2 << 30), fine_percent_of(199_999, 200_000), fine_percent_of(5, 5)];
+        assert_eq!(all, [0.49, 99.99, 100.0]);
+        assert_eq!(fine_percent_of(0, 0), 0.0, "an empty file is published at once");
+    }
 
     #[test]
     fn progress_is_reported_and_stored_now_and_then() {

@@ -25,7 +25,7 @@ mod patience;
 mod terms;
 
 pub use file_transfer::{FileTransfer, TransferEvent, TransferInput, TransferSource};
-pub use meter::{TransferMeter, percent_of};
+pub use meter::{TransferMeter, fine_percent_of, percent_of};
 pub use parties::Parties;
 pub use patience::Patience;
 pub use terms::{Amount, TransferProgress, TransferScope, TransferState};

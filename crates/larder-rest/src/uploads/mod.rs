@@ -26,6 +26,7 @@ use larder_gate::Lane;
 use larder_messages::{
     ChunkRange, NewUpload, PublishedFile, ResumedUpload, StartedUpload, UploadProgress, time, words,
 };
+use larder_policy::transfer::fine_percent_of;
 use larder_team::{Caller, HOME, Pieces, ProjectAction, Team, Upload, UploadStatus};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -142,20 +143,12 @@ fn progress_of(status: &UploadStatus) -> UploadProgress {
         progress_percent: if published.is_some() {
             100.0
         } else {
-            percent_of(status.received_bytes, *size_bytes)
+            fine_percent_of(status.received_bytes, *size_bytes)
         },
         expires_at: time::rfc3339(*until),
         completed: published.is_some(),
         file,
     }
-}
-
-/// Returns a part of a file in percent, rounded to two decimals. Only the whole file is 100 %.
-fn percent_of(part: u64, whole: u64) -> f64 {
-    let whole = whole.max(1);
-    let hundredths = (u128::from(part) * 10_000 + u128::from(whole / 2)) / u128::from(whole);
-    let most = if part < whole { 9_999 } else { 10_000 };
-    hundredths.min(most) as f64 / 100.0
 }
 
 fn started(upload: &Upload) -> StartedUpload {
@@ -232,13 +225,6 @@ mod tests {
         ] {
             assert_eq!(path_of(folder, name), path, "{folder:?} {name:?}");
         }
-    }
-
-    #[test]
-    fn only_a_whole_file_is_complete() {
-        let all = [percent_of(10 << 20, 2 << 30), percent_of(199_999, 200_000), percent_of(5, 5)];
-        assert_eq!(all, [0.49, 99.99, 100.0]);
-        assert_eq!(percent_of(0, 0), 0.0, "an empty file is published at once");
     }
 
     #[test]
