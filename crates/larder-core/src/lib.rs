@@ -2,7 +2,7 @@
 //! boundaries, roles, sizes, errors, histograms and reference counts; and how bytes become text.
 //!
 //! This crate is pure: it reads no clock, disk, network or random numbers, and depends on no other crate of
-//! Larder.
+//! Larder. Only [`Stop::pause`] lets time pass, for the threads of other crates.
 
 #![warn(unreachable_pub)]
 

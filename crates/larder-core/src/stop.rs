@@ -9,8 +9,9 @@
 
 use crate::{Error, ErrorKind, Result};
 use std::cell::RefCell;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
 thread_local! {
     /// The work that this thread runs now.
@@ -37,6 +38,9 @@ pub struct Stop(Arc<StopState>);
 #[derive(Default)]
 struct StopState {
     is_set: AtomicBool,
+    /// Held from a look at the flag until the pause begins, so that no pause misses its end.
+    pausing: Mutex<()>,
+    was_set: Condvar,
     /// The calls of [`step`] so far.
     steps: AtomicU64,
     /// Returns true if cancelled work may go on inside [`finish`]. `None` if it always may.
@@ -55,9 +59,18 @@ impl Stop {
         Self(Arc::new(StopState { may_finish: Some(Box::new(may_finish)), ..StopState::default() }))
     }
 
-    /// Cancels the work: its next call of [`check`] fails. A flag cannot be reset.
+    /// Cancels the work: its next call of [`check`] fails, and its pause ends. A flag cannot be reset.
     pub fn set(&self) {
         self.0.is_set.store(true, Ordering::Release);
+        drop(self.0.pausing.lock());
+        self.0.was_set.notify_all();
+    }
+
+    /// Waits for `time`, or until the flag is set. Returns false if it is set.
+    pub fn pause(&self, time: Duration) -> bool {
+        let pausing = self.0.pausing.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(self.0.was_set.wait_timeout_while(pausing, time, |()| !self.is_set()));
+        !self.is_set()
     }
 
     /// Returns true if the flag is set.
@@ -156,6 +169,17 @@ mod tests {
         assert!(stop.during(check).is_err(), "only what must be finished goes on");
         MAY_FINISH.store(false, Ordering::Relaxed);
         assert!(!finishes());
+    }
+
+    #[test]
+    fn a_pause_ends_with_its_time_or_with_the_flag() {
+        let stop = Stop::new();
+        assert!(stop.pause(Duration::from_millis(1)));
+        std::thread::scope(|scope| {
+            scope.spawn(|| stop.set());
+            assert!(!stop.pause(Duration::MAX));
+        });
+        assert!(!stop.pause(Duration::MAX), "later pauses do not begin");
     }
 
     #[test]

@@ -1,22 +1,21 @@
 //! Coordinates maintenance jobs, such as garbage collection and scrub: one at a time, and paced so that the
 //! drive stays usable.
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use larder_core::Stop;
+use parking_lot::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Lock and stop signal of maintenance jobs.
 #[derive(Default)]
 pub struct MaintenanceLock {
     lock: Mutex<()>,
-    ending: Mutex<bool>,
-    ended: Condvar,
+    ending: Stop,
 }
 
 impl MaintenanceLock {
     /// Lets a paced job finish without further pauses, because the process is about to exit.
     pub fn hurry(&self) {
-        *self.ending.lock() = true;
-        self.ended.notify_all();
+        self.ending.set();
     }
 
     /// Waits until no other job runs, and blocks other jobs while the guard lives.
@@ -32,6 +31,6 @@ impl MaintenanceLock {
 
     /// Waits for `pause`, or until the process is about to exit.
     pub(crate) fn pause(&self, pause: Duration) {
-        self.ended.wait_while_for(&mut self.ending.lock(), |ending| !*ending, pause);
+        self.ending.pause(pause);
     }
 }

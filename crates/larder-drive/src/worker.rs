@@ -1,7 +1,7 @@
 //! Background threads. A [`Worker`] has a name and a stop signal, is joined when it is dropped, and logs a
 //! panic.
 
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, Stop};
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -12,6 +12,12 @@ pub trait Stoppable {
     /// Makes all threads that work on this state return soon: sets a flag, wakes them, and cancels their
     /// pending calls. May be called repeatedly.
     fn stop(&self);
+}
+
+impl Stoppable for Stop {
+    fn stop(&self) {
+        self.set();
+    }
 }
 
 /// A thread that works on shared state until it is ended.

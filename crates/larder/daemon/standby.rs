@@ -11,11 +11,10 @@ use crate::copy::start;
 use crate::drive::open_drive::log_parts;
 use crate::drive::seat::{BLOCKED, Seat};
 use larder_core::{Error, ErrorKind, Result, Stop};
-use larder_drive::{Stoppable, Worker};
+use larder_drive::Worker;
 use larder_engines::postgres::{Applicant, Candidate, LeaseTimes, PostgresUrl};
 use larder_store::log::LogParts;
 use larder_store::log::copy::Standby;
-use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -37,30 +36,6 @@ pub struct StandbyPlan {
     pub earliest: Instant,
 }
 
-/// Ends a thread that pauses between its steps.
-#[derive(Default)]
-pub struct Pauses {
-    stop: Stop,
-    lock: Mutex<()>,
-    stopped: Condvar,
-}
-
-impl Pauses {
-    /// Waits for `time`. Returns false if the thread is to end.
-    fn pause(&self, time: Duration) -> bool {
-        self.stopped.wait_while_for(&mut self.lock.lock(), |()| !self.stop.is_set(), time);
-        !self.stop.is_set()
-    }
-}
-
-impl Stoppable for Pauses {
-    fn stop(&self) {
-        self.stop.set();
-        drop(self.lock.lock());
-        self.stopped.notify_all();
-    }
-}
-
 /// Says what the server is doing: in its seat, to systemd, and in the log.
 pub fn report(seat: &Seat, state: &str) {
     let state = state.replace('\n', " ");
@@ -78,11 +53,11 @@ pub fn report(seat: &Seat, state: &str) {
 /// # Errors
 /// `Invalid` if the copy or a key is not the drive's; `Denied` if the database or the bucket refuses this
 /// server; `Unsupported` if it needs an upgrade.
-pub fn await_turn(plan: &StandbyPlan, pauses: &Pauses) -> Result<Option<DriveCopy>> {
+pub fn await_turn(plan: &StandbyPlan, stop: &Stop) -> Result<Option<DriveCopy>> {
     let mut watch = None;
     let mut reported = String::new();
     loop {
-        let step = pauses.stop.during(|| match &mut watch {
+        let step = stop.during(|| match &mut watch {
             Some(watch) => OwnerWatch::step(watch),
             None => watch.insert(OwnerWatch::begin(plan)?).step(),
         });
@@ -97,7 +72,7 @@ pub fn await_turn(plan: &StandbyPlan, pauses: &Pauses) -> Result<Option<DriveCop
             report(&plan.seat, &state);
             reported = state;
         }
-        if !pauses.pause(pause) {
+        if !stop.pause(pause) {
             return Ok(None);
         }
     }
@@ -122,7 +97,7 @@ struct OwnerWatch<'a> {
     has_seen_owner: bool,
     /// True while another server owns the drive, and the database has confirmed its copy.
     follows: Arc<AtomicBool>,
-    follower: Worker<Pauses>,
+    follower: Worker<Stop>,
 }
 
 impl<'a> OwnerWatch<'a> {
@@ -140,7 +115,7 @@ impl<'a> OwnerWatch<'a> {
         let follows = Arc::<AtomicBool>::default();
         let standby = Standby::new(&plan.store.data, &parts, &copy.parts);
         let is_wanted = follows.clone();
-        let run = move |pauses: &Pauses| follow(standby, &is_wanted, pauses);
+        let run = move |stop: &Stop| follow(standby, &is_wanted, stop);
         let follower = Worker::spawn("larder-follow", &Arc::default(), run)?;
         Ok(Self { plan, copy, parts, candidate, has_seen_owner: false, follows, follower })
     }
@@ -177,17 +152,17 @@ fn mark(copy: &DriveCopy, parts: &LogParts) -> String {
     mark.update(place.as_bytes()).finalize().to_string()
 }
 
-fn follow(mut standby: Standby, is_wanted: &AtomicBool, pauses: &Pauses) {
+fn follow(mut standby: Standby, is_wanted: &AtomicBool, stop: &Stop) {
     let mut is_failing = false;
     let mut pause = WATCH_PERIOD;
-    while pauses.pause(pause) {
+    while stop.pause(pause) {
         if !is_wanted.load(Ordering::Relaxed) {
             continue;
         }
-        let followed = pauses.stop.during(|| standby.follow());
+        let followed = stop.during(|| standby.follow());
         if let Err(error) = &followed
             && !is_failing
-            && !pauses.stop.is_set()
+            && !stop.is_set()
         {
             tracing::warn!(%error, "cannot follow the copy");
         }

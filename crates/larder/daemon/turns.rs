@@ -6,13 +6,12 @@
 
 use super::run::{self, DaemonPlan};
 use super::signals::Signals;
-use super::standby::{self, Pauses, StandbyPlan};
+use super::standby::{self, StandbyPlan};
 use super::{http_server, sd_notify};
 use crate::config::copy::CopyConfig;
 use crate::drive::open_drive::{log_parts, prepare_directory};
 use crate::drive::seat::Seat;
-use larder_core::{Error, ErrorKind, Result};
-use larder_drive::Stoppable;
+use larder_core::{Error, ErrorKind, Result, Stop};
 use larder_engines::postgres::{Ownership, PostgresUrl};
 use larder_store::log::LogStore;
 use larder_store::log::copy::{LogCopy, TailStore};
@@ -81,15 +80,15 @@ async fn take_turn(mut plan: DaemonPlan, standby: StandbyPlan) -> Result<TurnEnd
     let mut signals = Signals::listen()?;
     let seat = standby.seat.clone();
     announce(&plan, &standby)?;
-    let pauses = Arc::<Pauses>::default();
-    let own_pauses = pauses.clone();
-    let mut turn = spawn_blocking(move || standby::await_turn(&standby, &own_pauses));
+    let stop = Stop::new();
+    let own_stop = stop.clone();
+    let mut turn = spawn_blocking(move || standby::await_turn(&standby, &own_stop));
     let mut is_stopped = false;
     let taken = tokio::select! {
         taken = &mut turn => taken,
         () = stand_by(&mut signals) => {
             is_stopped = true;
-            pauses.stop();
+            stop.set();
             timeout(STANDBY_WAIT, turn).await.unwrap_or(Ok(Ok(None)))
         }
     };

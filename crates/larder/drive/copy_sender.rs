@@ -6,7 +6,6 @@ use larder_drive::{Stoppable, Worker};
 use larder_policy::retry;
 use larder_store::log::LogStore;
 use larder_store::log::copy::{CopyRole, LogCopy};
-use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,31 +22,27 @@ pub struct CopySender {
 
 struct SenderState {
     store: Arc<LogStore>,
+    /// Cancels what is being sent.
     stop: Stop,
-    phase: Mutex<Phase>,
-    changed: Condvar,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Phase {
-    Running,
-    Finishing,
-    Ended,
+    /// Ends the pauses, so that the thread sends the rest.
+    finishing: Stop,
+    /// Set by the thread when it is done.
+    ended: Stop,
 }
 
 impl CopySender {
     /// Starts the thread.
     pub fn start(store: Arc<LogStore>) -> Result<Self> {
-        let phase = Mutex::new(Phase::Running);
-        let state = Arc::new(SenderState { store, stop: Stop::new(), phase, changed: Condvar::new() });
+        let state =
+            Arc::new(SenderState { store, stop: Stop::new(), finishing: Stop::new(), ended: Stop::new() });
         Ok(Self { worker: Worker::spawn("larder-copy", &state, SenderState::run)?, state })
     }
 
     /// Sends the rest for at most [`LAST_WAIT`], and logs what is left.
     pub fn finish(self) {
         let state = &self.state;
-        state.advance(Phase::Finishing);
-        state.changed.wait_while_for(&mut state.phase.lock(), |phase| *phase != Phase::Ended, LAST_WAIT);
+        state.finishing.set();
+        state.ended.pause(LAST_WAIT);
         self.worker.end();
         if let Some(status) = state.store.copy().map(LogCopy::status)
             && status.unsent_bytes > 0
@@ -62,17 +57,11 @@ impl CopySender {
 impl Stoppable for SenderState {
     fn stop(&self) {
         self.stop.set();
-        self.advance(Phase::Ended);
+        self.finishing.set();
     }
 }
 
 impl SenderState {
-    fn advance(&self, next: Phase) {
-        let mut phase = self.phase.lock();
-        *phase = next.max(*phase);
-        self.changed.notify_all();
-    }
-
     fn run(&self) {
         let Some(copy) = self.store.copy() else { return };
         self.stop.during(|| {
@@ -83,7 +72,7 @@ impl SenderState {
                 tracing::debug!(%error, "copy not sent");
             }
         });
-        self.advance(Phase::Ended);
+        self.ended.set();
     }
 
     fn tend(&self, copy: &LogCopy) {
@@ -99,9 +88,7 @@ impl SenderState {
             }
             failures = if outcome.is_ok() { 0 } else { failures + 1 };
             let pause = PERIOD.max(retry::delay(failures, retry::SYNC_CEILING, crate::random::jitter()));
-            let mut phase = self.phase.lock();
-            self.changed.wait_while_for(&mut phase, |phase| *phase == Phase::Running, pause);
-            if *phase != Phase::Running {
+            if !self.finishing.pause(pause) {
                 return;
             }
         }
