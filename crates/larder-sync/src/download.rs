@@ -5,6 +5,7 @@
 
 use crate::chunks::{disk_error, fetch_manifest, replaced, wrong_bytes};
 use crate::cutter::KnownChunks;
+use crate::parallel::on_threads;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, Extent, Head, Manifest, NodeId, Result, chunker};
 use larder_protocol::{CHUNK_MAX_BYTES, Cancel, Origin};
@@ -177,44 +178,25 @@ impl<'a> Download<'a> {
         connections: usize,
         admit: &(dyn Fn() -> Result<Cancel> + Sync),
     ) -> Result<()> {
-        let failure: Mutex<Option<Error>> = Mutex::default();
-        let has_failed = || failure.lock().is_some();
-        let work = || {
-            while !has_failed() {
-                let batch = self.next_batch();
-                if batch.is_empty() {
-                    return;
+        on_threads("larder-download", connections, std::iter::from_fn(|| self.next_batch()), |batch| {
+            let (left, outcome, is_stopped) = match admit() {
+                Ok(stop) => {
+                    let (left, outcome) = self.fetch_batch(batch, file, &stop);
+                    (left, outcome, stop.is_cancelled())
                 }
-                let (left, outcome, is_stopped) = match admit() {
-                    Ok(stop) => {
-                        let (left, outcome) = self.fetch_batch(batch, file, &stop);
-                        (left, outcome, stop.is_cancelled())
-                    }
-                    Err(error) => (batch, Err(error), false),
-                };
-                if let Err(error) = outcome {
-                    self.missing.lock().extend(left);
-                    if !is_stopped {
-                        failure.lock().get_or_insert(error);
-                    }
-                }
+                Err(error) => (batch, Err(error), false),
+            };
+            if outcome.is_err() {
+                self.missing.lock().extend(left);
             }
-        };
-        std::thread::scope(|scope| {
-            for _ in 1..connections {
-                let thread = std::thread::Builder::new().name("larder-download".into());
-                // Without it, the others do its work.
-                let _ = thread.spawn_scoped(scope, work);
-            }
-            work();
-        });
-        failure.into_inner().map_or(Ok(()), Err)
+            if is_stopped { Ok(()) } else { outcome }
+        })
     }
 
-    fn next_batch(&self) -> Vec<MissingChunk> {
+    fn next_batch(&self) -> Option<Vec<MissingChunk>> {
         let mut missing = self.missing.lock();
         let count = missing.len().min(BATCH);
-        missing.drain(..count).collect()
+        (count > 0).then(|| missing.drain(..count).collect())
     }
 
     /// Receives some chunks. Returns those that did not arrive.

@@ -42,6 +42,7 @@ pub use evictor::Evictor;
 pub use follower::{FeedFollower, catch_up};
 pub use given::GivenChunks;
 pub use mirror::{Mirror, PushOutcome};
+pub use parallel::on_threads;
 pub use pinner::Pinner;
 pub use publish::{Publication, PublishSettings, PublishStatus};
 pub use push::{ConflictSettings, Label, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader};

@@ -4,6 +4,7 @@
 use larder_core::Result;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
+use std::sync::OnceLock;
 use tracing::Span;
 
 /// Maximum number of threads. Disks and servers answer several requests at once, but not many.
@@ -20,31 +21,42 @@ pub(crate) fn in_parallel<I: Send, O: Send>(
     work: impl Fn(I) -> Result<O> + Sync,
 ) -> Result<Vec<O>> {
     let threads = items.len().min(THREADS);
-    let items = Mutex::new(items.into_iter());
-    let results: Mutex<Result<Vec<O>>> = Mutex::new(Ok(Vec::new()));
+    let results = Mutex::new(Vec::new());
+    on_threads("larder-files", threads, items.into_iter(), |item| {
+        work(item).map(|done| results.lock().push(done))
+    })?;
+    Ok(results.into_inner())
+}
+
+/// Does `work` for the items on up to `threads` threads, in the current span. The calling thread is one of
+/// them, and the others have this `name`. Each ends when it gets no item, or after the first error of
+/// `work`, which is then returned.
+pub fn on_threads<I>(
+    name: &str,
+    threads: usize,
+    items: impl Iterator<Item = I> + Send,
+    work: impl Fn(I) -> Result<()> + Sync,
+) -> Result<()> {
+    let items = Mutex::new(items);
+    let failure = OnceLock::new();
     let run = || {
-        loop {
-            let next = items.lock().next();
-            let Some(item) = next else { return };
-            let done = work(item);
-            let mut results = results.lock();
-            let Ok(all) = &mut *results else { return };
-            match done {
-                Ok(done) => all.push(done),
-                Err(error) => *results = Err(error),
+        while failure.get().is_none() {
+            let Some(item) = items.lock().next() else { return };
+            if let Err(error) = work(item) {
+                failure.get_or_init(|| error);
             }
         }
     };
     let span = Span::current();
     std::thread::scope(|scope| {
         for _ in 1..threads {
-            let thread = std::thread::Builder::new().name("larder-files".into());
+            let thread = std::thread::Builder::new().name(name.into());
             // Without it, the others do its work.
             let _ = thread.spawn_scoped(scope, || span.in_scope(run));
         }
         run();
     });
-    results.into_inner()
+    failure.into_inner().map_or(Ok(()), Err)
 }
 
 /// Divides items into groups that are worth a request each: of at most `count_max` items, and of

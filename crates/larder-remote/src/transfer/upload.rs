@@ -10,7 +10,7 @@ use larder_core::{Error, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_messages::{ChunkRange, NewUpload, PublishedFile};
 use larder_policy::transfer::Patience;
-use parking_lot::Mutex;
+use larder_sync::on_threads;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::fs::{File, Metadata};
@@ -117,28 +117,10 @@ impl Upload<'_> {
         let sent_bytes = self.source.size_bytes().saturating_sub(missing_bytes);
         self.sent_bytes.store(sent_bytes, Ordering::Relaxed);
         self.show_progress();
-        let numbers = Mutex::new(missing.into_iter().flat_map(|range| range.first..=range.last));
-        let failure: Mutex<Option<Error>> = Mutex::default();
-        let next = || {
-            let has_failed = failure.lock().is_some();
-            if has_failed { None } else { numbers.lock().next() }
-        };
-        let send = || {
-            while let Some(number) = next() {
-                if let Err(error) = self.send(number) {
-                    failure.lock().get_or_insert(error);
-                }
-            }
-        };
-        std::thread::scope(|scope| {
-            for _ in 1..(MEMORY_BYTES / self.piece_bytes).min(CONNECTIONS) {
-                let thread = std::thread::Builder::new().name("larder-upload".into());
-                // Without it, the others send its pieces.
-                let _ = thread.spawn_scoped(scope, send);
-            }
-            send();
-        });
-        failure.into_inner().map_or(Ok(None), Err)
+        let numbers = missing.into_iter().flat_map(|range| range.first..=range.last);
+        let connections = (MEMORY_BYTES / self.piece_bytes).min(CONNECTIONS) as usize;
+        on_threads("larder-upload", connections, numbers, |number| self.send(number))?;
+        Ok(None)
     }
 
     /// Sends a piece with its hash.
