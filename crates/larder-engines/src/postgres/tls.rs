@@ -5,7 +5,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -22,17 +22,11 @@ pub(super) enum TlsMode {
 
 impl TlsMode {
     pub(super) fn connector(&self) -> Result<MakeRustlsConnect> {
-        #[expect(
-            deprecated,
-            reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes"
-        )]
-        let provider = rustls::crypto::ring::default_provider();
-        let any = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
-        let config =
-            ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions();
-        let config = config.map_err(|e| Error::internal("TLS has no versions").with_source(e))?;
+        let config = crate::tls_builder()?;
         let trusted = match self {
             Self::Unverified => {
+                let any =
+                    Arc::new(AnyCertificate(config.crypto_provider().signature_verification_algorithms));
                 let config = config.dangerous().with_custom_certificate_verifier(any);
                 return Ok(MakeRustlsConnect::new(config.with_no_client_auth()));
             }
