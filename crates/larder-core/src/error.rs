@@ -225,6 +225,11 @@ impl Error {
         self.is_logged
     }
 
+    /// Returns true if the failure may end by itself, so that a later attempt is worthwhile.
+    pub fn is_passing(&self) -> bool {
+        matches!(self.kind, ErrorKind::Unavailable | ErrorKind::RateLimited)
+    }
+
     /// Returns true if a quota of Larder is used up. For a quota of the disk, the error has a source.
     pub fn is_over_quota(&self) -> bool {
         self.kind == ErrorKind::QuotaExceeded && self.source.is_none()

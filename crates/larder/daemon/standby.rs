@@ -10,7 +10,7 @@ use crate::config::copy_record::DriveCopy;
 use crate::copy::start;
 use crate::drive::open_drive::log_parts;
 use crate::drive::seat::{BLOCKED, Seat};
-use larder_core::{Error, ErrorKind, Result, Stop};
+use larder_core::{Error, Result, Stop};
 use larder_drive::Worker;
 use larder_engines::postgres::{Applicant, Candidate, LeaseTimes, PostgresUrl};
 use larder_store::log::LogParts;
@@ -65,7 +65,7 @@ pub fn await_turn(plan: &StandbyPlan, stop: &Stop) -> Result<Option<DriveCopy>> 
             Ok(Step::TakenOver(copy)) => return Ok(Some(*copy)),
             Ok(Step::Owner(host)) => (format!("standby; the owner is {host}"), WATCH_PERIOD),
             Ok(Step::Vacant) => ("standby; the drive has no owner".to_owned(), WATCH_PERIOD),
-            Err(error) if is_passing(&error) => (format!("{BLOCKED}: {error}"), FAILURE_PAUSE),
+            Err(error) if error.is_passing() => (format!("{BLOCKED}: {error}"), FAILURE_PAUSE),
             Err(error) => return Err(error),
         };
         if state != reported {
@@ -76,11 +76,6 @@ pub fn await_turn(plan: &StandbyPlan, stop: &Stop) -> Result<Option<DriveCopy>> 
             return Ok(None);
         }
     }
-}
-
-/// Returns true for a failure that ends without an operator of this server.
-pub fn is_passing(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::RateLimited)
 }
 
 enum Step {

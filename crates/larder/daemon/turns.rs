@@ -145,7 +145,7 @@ async fn own(plan: DaemonPlan, ownership: &Ownership, seat: &Seat, signals: &mut
         reason = &mut replaced => return Ok(TurnEnd::Lost(reason)),
     };
     let daemon = match started {
-        Err(error) if standby::is_passing(&error) => return Ok(TurnEnd::Lost(error.to_string())),
+        Err(error) if error.is_passing() => return Ok(TurnEnd::Lost(error.to_string())),
         started => started?,
     };
     standby::report(seat, &format!("owner, as generation {generation}"));

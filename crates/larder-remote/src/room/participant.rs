@@ -167,8 +167,7 @@ impl<'a> Participant<'a> {
                 loop {
                     let Err(error) = self.visit(work).await else { return Ok(()) };
                     // An error of the disk may have this kind, too.
-                    let is_passing = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::RateLimited);
-                    if !is_passing || error.errno().is_some() {
+                    if !error.is_passing() || error.errno().is_some() {
                         return Err(error);
                     }
                     let TransferParts { tick, jitter, .. } = self.settings.parts;

@@ -190,7 +190,7 @@ impl<'a> Tally<'a> {
 /// Returns true for errors that concern the server, and thus all items. Content that is on a device concerns
 /// only its own file.
 pub(super) fn concerns_server(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::RateLimited) && !error.is_elsewhere()
+    error.is_passing() && !error.is_elsewhere()
 }
 
 /// Returns a path as the summary has it.

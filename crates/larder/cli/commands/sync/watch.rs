@@ -6,7 +6,7 @@ use crate::cli::context::CliContext;
 use crate::cli::{failure, progress};
 use crate::clock::tick;
 use crate::random;
-use larder_core::{Cursor, Error, ErrorKind, Result};
+use larder_core::{Cursor, Error, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::Retry;
 use larder_policy::retry::SYNC_CEILING;
@@ -78,7 +78,7 @@ pub fn run(context: &CliContext, sync: &FolderSync, origin: &Arc<HttpOrigin>, lo
                 let _ = sync.cursor().map(|cursor| server.cursors.try_send(Some(cursor)));
                 wait_after(&mut busy, &summary, is_reported)
             }
-            Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::RateLimited) => {
+            Err(error) if error.is_passing() => {
                 if retry.failures() == 0 {
                     tracing::warn!(%error, "connection to the server lost");
                 }
@@ -192,6 +192,7 @@ impl Stoppable for ServerWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use larder_core::ErrorKind;
     use larder_remote::{ApiClient, Credentials};
     use std::net::TcpListener;
 
