@@ -1,5 +1,6 @@
 //! Parses the Range header. Source: RFC 9110 § 14.
 
+use http::header::{self, HeaderMap, HeaderName};
 use std::ops::Range;
 
 /// The bytes of a file to return.
@@ -11,6 +12,12 @@ pub enum RequestedRange {
     Parts(Vec<Range<u64>>),
     /// Respond with 416: no range overlaps the file, or there are too many.
     Unsatisfiable,
+}
+
+/// Returns the Range header, unless If-Range names another entity tag than `tag`. Source: RFC 9110 § 13.1.5.
+pub fn header_for<'a>(headers: &'a HeaderMap, tag: &str) -> Option<&'a str> {
+    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+    text(header::RANGE).filter(|_| text(header::IF_RANGE).is_none_or(|wanted| wanted.trim() == tag))
 }
 
 /// Parses `header` for a file of `size` bytes. More than `limit` ranges are unsatisfiable.

@@ -21,7 +21,7 @@ use crate::methods::get::value;
 use crate::path::{FinalSymlink, FoundNode, Resolved, Tree};
 use crate::steps::LookupBudget;
 use crate::walk::Walk;
-use http::header::{self, HeaderName, HeaderValue};
+use http::header::{self, HeaderValue};
 use http::{Method, Response, StatusCode};
 use larder_core::{DrivePath, Error, Name, Node, Result, percent};
 use larder_drive::SnapshotPin;
@@ -146,10 +146,8 @@ fn planned(call: &DavCall, folder: &Node, only: Option<&[DrivePath]>, pin: Snaps
 
 /// Returns the range that the request wants of an archive with this entity tag and size.
 fn requested_range(call: &DavCall, tag: &str, size: u64) -> RequestedRange {
-    let text = |name: HeaderName| call.headers().get(name).and_then(|value| value.to_str().ok());
-    let is_same = text(header::IF_RANGE).is_none_or(|wanted| wanted.trim() == tag);
-    match text(header::RANGE) {
-        Some(range) if is_same && call.method() == Method::GET => ranges::parse(range, size, crate::RANGES),
+    match ranges::header_for(call.headers(), tag) {
+        Some(range) if call.method() == Method::GET => ranges::parse(range, size, crate::RANGES),
         _ => RequestedRange::Whole,
     }
 }

@@ -119,9 +119,7 @@ fn mark_as_download(headers: &mut HeaderMap, name: &str) {
 /// # Errors
 /// 416 for a range behind the content.
 fn requested_range(headers: &HeaderMap, tag: &str, size: u64) -> Result<Option<Range<u64>>, Failure> {
-    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let is_same = text(header::IF_RANGE).is_none_or(|wanted| wanted.trim() == tag);
-    let range = text(header::RANGE).filter(|range| is_same && !range.contains(','));
+    let range = ranges::header_for(headers, tag).filter(|range| !range.contains(','));
     match range.map_or(RequestedRange::Whole, |range| ranges::parse(range, size, 1)) {
         RequestedRange::Whole => Ok(None),
         RequestedRange::Parts(mut parts) => Ok(parts.pop()),
