@@ -154,7 +154,7 @@ class Arrival {
     return false;
   }
 
-  /** Returns true when the part is whole and no hash contradicts it, and false if the transfer is given up. */
+  /** Returns true when the part is whole and no hash contradicts it; false if the transfer is given up. */
   private async fetchChecked(): Promise<boolean> {
     for (let fetches = 1; ; fetches++) {
       await this.fetchRest();
