@@ -18,6 +18,8 @@ pub const ROOM_PIECE_MAX_BYTES: u64 = 1 << 20;
 pub const ROOM_SEAL_BYTES: u64 = larder_core::PieceCipher::ADDED_BYTES as u64;
 /// The most entries in the list of an offer.
 pub const ROOM_FILES_MAX: usize = 100_000;
+/// The most folders that the paths of an offer name, as [`room_folder_count`] counts them.
+pub const ROOM_FOLDERS_MAX: usize = 2 * ROOM_FILES_MAX;
 /// The error of a transfer whose sender was away for too long. The same offer lets it go on.
 pub const ROOM_SENDER_LEFT: &str = "the sender has left";
 /// The error of a transfer in which nothing has moved for too long. The same offer lets it go on.
@@ -101,6 +103,20 @@ pub struct RoomFile {
     pub modified_ms: Option<i64>,
     #[serde(default, skip_serializing_if = "Not::not")]
     pub executable: bool,
+}
+
+/// Returns the number of folders that a receiver makes for a list. One path can name thousands.
+pub fn room_folder_count(files: &[RoomFile]) -> usize {
+    let mut paths: Vec<&[u8]> = files.iter().map(|file| file.path.as_bytes()).collect();
+    paths.sort_unstable();
+    let mut count = 0;
+    let mut before: &[u8] = &[];
+    for path in paths {
+        let shared_bytes = path.iter().zip(before).take_while(|(own, other)| own == other).count();
+        count += path[shared_bytes..].iter().filter(|byte| **byte == b'/').count();
+        before = path;
+    }
+    count
 }
 
 /// The files of a transfer, in the order of their content. The list is empty for a single file.

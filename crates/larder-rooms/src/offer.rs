@@ -2,7 +2,9 @@
 
 use crate::RoomLimits;
 use larder_core::{ByteSize, Error, ErrorKind, Name, Result};
-use larder_messages::{ROOM_CHUNK_BYTES, ROOM_FILES_MAX, RoomFile, RoomOffer, RoomTransfer};
+use larder_messages::{
+    ROOM_CHUNK_BYTES, ROOM_FILES_MAX, ROOM_FOLDERS_MAX, RoomFile, RoomOffer, RoomTransfer, room_folder_count,
+};
 
 /// The largest number that JavaScript holds exactly.
 const SIZE_MAX_BYTES: u64 = (1 << 53) - 1;
@@ -48,9 +50,9 @@ pub(crate) fn described(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTr
 }
 
 fn check_list(files: &[RoomFile], total_bytes: u64, limits: &RoomLimits) -> Result<()> {
-    if files.len() > ROOM_FILES_MAX {
-        let error = Error::new(ErrorKind::TooLarge, format!("files: more than {ROOM_FILES_MAX}"));
-        return Err(error.advise("send them in parts, or as an archive"));
+    if files.len() > ROOM_FILES_MAX || room_folder_count(files) > ROOM_FOLDERS_MAX {
+        let what = format!("files: more than {ROOM_FILES_MAX}, or more than {ROOM_FOLDERS_MAX} folders");
+        return Err(Error::new(ErrorKind::TooLarge, what).advise("send them in parts, or as an archive"));
     }
     if files.iter().try_fold(0_u64, |sum, file| sum.checked_add(file.size)) != Some(total_bytes) {
         return Err(Error::invalid("file_size: expected the sum of the sizes in `files`"));

@@ -5,7 +5,7 @@ use super::layout::Layout;
 use super::outgoing::failed;
 use crate::transfer::part_name;
 use larder_core::{ByteSize, Error, ErrorKind, Name, Result};
-use larder_messages::{ROOM_FILES_MAX, RoomFile, RoomPieces};
+use larder_messages::{ROOM_FILES_MAX, ROOM_FOLDERS_MAX, RoomFile, RoomPieces, room_folder_count};
 use rustix::fs::{Advice, CWD, OFlags, RenameFlags};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -39,11 +39,14 @@ impl Contents {
     /// Checks a description. `files` is empty for a single file.
     ///
     /// # Errors
-    /// `Invalid` for a path that leads elsewhere or occurs twice, and for sizes that do not add up;
-    /// `NameTooLong`.
+    /// `Invalid` for a path that leads elsewhere or occurs twice, for too many folders, and for sizes that do
+    /// not add up; `NameTooLong`.
     pub(super) fn new(name: &str, size_bytes: u64, mut files: Vec<RoomFile>) -> Result<Self> {
         // As browsers do. Otherwise a sender could add a `.profile` or `.ssh` to the receiver's home.
         let name = Name::new(name).and_then(|_| Name::new(name.trim_start_matches('.')))?;
+        if room_folder_count(&files) > ROOM_FOLDERS_MAX {
+            return Err(Error::invalid(format!("it has more than {ROOM_FOLDERS_MAX} folders")));
+        }
         let mut paths: Vec<String> = Vec::new();
         for RoomFile { path, size, .. } in &files {
             let names = path.strip_suffix('/').filter(|_| *size == 0).unwrap_or(path);
@@ -323,6 +326,9 @@ mod tests {
         {
             assert!(contents("trip", paths).is_err(), "{paths:?}");
         }
+        let deep: Vec<String> = (0..101).map(|number| format!("{number}/{}f", "a/".repeat(1999))).collect();
+        let deep: Vec<&str> = deep.iter().map(String::as_str).collect();
+        assert!(contents("trip", &deep).is_err() && contents("trip", &deep[..100]).is_ok());
         for (path, size_bytes) in [("folder/", 1), ("file", 2)] {
             let files = vec![RoomFile { path: path.into(), size: 1, ..RoomFile::default() }];
             assert!(Contents::new("trip", size_bytes, files).is_err(), "{path}");

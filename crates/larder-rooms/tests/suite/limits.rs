@@ -65,6 +65,19 @@ fn a_receiver_who_is_back_waits_for_a_place() {
     }
 }
 
+#[test]
+fn the_folders_that_paths_imply_are_bounded() {
+    let (_server, anna, _) = Server::with_two(RoomLimits::default());
+    let offer = |count: usize, below: &str| {
+        let file = |number| RoomFile { path: format!("{number}/{below}"), ..RoomFile::default() };
+        anna.acts.offer(RoomOffer { files: (0..count).map(file).collect(), ..offer_of(0) }, None)
+    };
+    assert_eq!(kind(offer(101, &"a/".repeat(2000))), TooLarge);
+    offer(100_000, "a/file").expect("each file may have two folders of its own");
+    let path = "a/".repeat(2000);
+    anna.offer(folder(&[(format!("{path}1").as_str(), 0), ("b", 0)].repeat(101)));
+}
+
 /// Max file size: 500MB (configurable). Chunk Size: 64KB (configurable).
 #[test]
 fn sizes_of_files_and_chunks_can_be_set() {
