@@ -289,8 +289,9 @@ impl Room {
         let receiver = is_online && !self.transfers[index].has_ended() && self.admit_again(index).is_ok();
         let present = Presence { sender: self.is_online(&entry.sender_id), receiver };
         let transfer = &mut self.transfers[index];
+        let was_running = transfer.is_running();
         let due = transfer.update(present, now);
-        let has_changed = transfer.has_changed();
+        let has_changed = transfer.has_changed() || transfer.is_running() != was_running;
         if let Some(message) = transfer.claim_message(now.tick) {
             let text = text_of(&message);
             let concerned = self.people.iter_mut().filter(|person| transfer.concerns(&person.id));

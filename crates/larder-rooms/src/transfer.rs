@@ -47,8 +47,10 @@ pub(crate) struct Transfer {
     state: FileTransfer,
     meter: TransferMeter,
     is_rejected: bool,
-    /// True while it is paused because the receiver is gone.
+    /// True while the receiver is gone. It is paused then, and has no place in the limits.
     is_receiver_away: bool,
+    /// True while a person has paused it. The receiver's return does not end that.
+    is_held: bool,
     /// True once the receiver has requested content. From then on, its socket alone does not count as
     /// presence: the page may stay open while the download has broken off.
     has_read: bool,
@@ -109,6 +111,7 @@ impl Transfer {
             meter: TransferMeter::new(now, 0),
             is_rejected: false,
             is_receiver_away: false,
+            is_held: false,
             has_read: false,
             sender_left_at: None,
             receiver_left_at: None,
@@ -166,7 +169,10 @@ impl Transfer {
         let waiting_for = if self.is_sender_away() {
             Some(self.entry.sender_id.clone())
         } else {
-            self.entry.receiver_id.clone().filter(|_| self.is_receiver_away && !self.has_ended())
+            self.entry
+                .receiver_id
+                .clone()
+                .filter(|_| self.is_receiver_away && !self.is_held && !self.has_ended())
         };
         RoomTransfer {
             status,
@@ -210,7 +216,7 @@ impl Transfer {
     pub(crate) fn receiver_acted(&mut self, now: Tick) {
         self.since = now;
         self.receiver_left_at = None;
-        if std::mem::take(&mut self.is_receiver_away) {
+        if std::mem::take(&mut self.is_receiver_away) && !self.is_held {
             self.apply(TransferInput::Resume);
         }
     }
@@ -238,6 +244,7 @@ impl Transfer {
         if self.has_ended() {
             return Err(self.ended());
         }
+        self.is_held = is_paused;
         self.receiver_acted(now);
         self.apply(if is_paused { TransferInput::Pause } else { TransferInput::Resume });
         Ok(())
@@ -281,6 +288,7 @@ impl Transfer {
         self.sender_left_at = None;
         self.since = now;
         self.news = Some(if self.entry.accepted { News::Change } else { News::Offer });
+        self.is_held = false;
         self.is_receiver_away = self.entry.accepted;
         if self.is_receiver_away {
             self.apply(TransferInput::Pause);
@@ -344,9 +352,7 @@ impl Transfer {
             if self.is_receiver_away {
                 self.receiver_acted(now);
             }
-        } else if now.since(*self.receiver_left_at.get_or_insert(now)) >= RECEIVER_GONE
-            && self.status() != RoomStatus::Paused
-        {
+        } else if now.since(*self.receiver_left_at.get_or_insert(now)) >= RECEIVER_GONE {
             self.is_receiver_away = true;
             self.apply(TransferInput::Pause);
         }

@@ -2,7 +2,9 @@
 
 use crate::support::{PIECE, PROOF, ROOM, Server, file_of, kind, offer_of, take, user};
 use futures_util::FutureExt;
-use larder_core::ErrorKind::{Exists, Invalid, NameTooLong, NotFound, RateLimited, TooLarge, Unsupported};
+use larder_core::ErrorKind::{
+    Conflict, Exists, Invalid, NameTooLong, NotFound, RateLimited, TooLarge, Unsupported,
+};
 use larder_gate::AccountCheck;
 use larder_messages::RoomStatus::{Cancelled, Completed, Failed, Paused, Pending};
 use larder_messages::{NewRoom, RoomAccept, RoomFile, RoomJoin, RoomOffer, RoomReport};
@@ -76,6 +78,32 @@ fn the_folders_that_paths_imply_are_bounded() {
     offer(100_000, "a/file").expect("each file may have two folders of its own");
     let path = "a/".repeat(2000);
     anna.offer(folder(&[(format!("{path}1").as_str(), 0), ("b", 0)].repeat(101)));
+}
+
+#[test]
+fn a_paused_transfer_has_no_place_without_its_receiver() {
+    let (server, anna, mut ben) = Server::with_two(RoomLimits { user_transfers: 1, ..Default::default() });
+    ben.socket = None;
+    let [first, second] = [(); 2].map(|()| {
+        let id = ben.accept(&anna.offer(offer_of(5)));
+        ben.acts.set_paused(&id, true).expect("it can be paused");
+        server.pass_s(5);
+        id
+    });
+    assert_eq!(server.rooms.counts().transfers, 0);
+    ben.connect();
+    assert_eq!(server.rooms.counts().transfers, 1);
+    for id in [&first, &second] {
+        assert_eq!(
+            (ben.status(id), ben.transfer(id).waiting_for),
+            (Paused, None),
+            "a person has to resume it"
+        );
+    }
+    assert_eq!(kind(ben.acts.set_paused(&second, false)), RateLimited);
+    assert_eq!(kind(ben.acts.read(&second, 0..5)), RateLimited);
+    assert_eq!(kind(anna.put(&second, 0, b"hello", true)), Conflict, "it holds no piece");
+    assert_eq!(ben.acts.set_paused(&first, false).expect("it has the place").status, Pending);
 }
 
 /// Max file size: 500MB (configurable). Chunk Size: 64KB (configurable).
