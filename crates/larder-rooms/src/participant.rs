@@ -210,6 +210,7 @@ impl Participant {
         let is_direct = may_pass_by && ends.is_some_and(|(one, other)| (parts.are_near)(one, other));
         let transfer = &mut room.transfers[index];
         transfer.must_be_alive()?;
+        transfer.relay.is_in_order |= accept.verifies;
         let entry = &mut transfer.entry;
         entry.verifies |= accept.verifies;
         if !entry.accepted {
@@ -343,6 +344,7 @@ impl Participant {
             transfer.entry.verified_signature = signature;
             transfer.news = Some(News::Change);
         } else if let Some(bytes) = report.bytes_transferred {
+            transfer.relay.is_in_order = true;
             transfer.arrived(bytes, now);
         }
         Ok(announced(&mut room, index))

@@ -43,6 +43,8 @@ pub(crate) struct Relay {
     pub(crate) slots: BTreeMap<u64, Slot>,
     /// What the receiver has taken, in order.
     taken: Vec<Range<u64>>,
+    /// True if the receiver has all that lies before its position, even what has not passed the relay.
+    pub(crate) is_in_order: bool,
     pub(crate) checksums: Arc<Mutex<Checksums>>,
 }
 
@@ -75,8 +77,9 @@ pub(crate) struct Slot {
 impl Relay {
     /// Adds a reader of a range that is not empty.
     pub(crate) fn add_reader(&mut self, range: Range<u64>, wake: Arc<Notify>) {
-        if self.readers.is_empty() {
-            // The receiver goes on where it was, perhaps with bytes from before a restart of the server.
+        if self.readers.is_empty() && (self.taken.is_empty() || self.is_in_order) {
+            // The first reader may have bytes from before a restart of the server. A later one may be the
+            // last of several ranges.
             self.note_taken(0..range.start);
         } else if self.readers.len() >= READERS_MAX {
             self.readers.remove(0);

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use larder_core::ErrorKind::Conflict;
 use larder_core::{Error, Result};
 use larder_messages::RoomStatus::{Active, Cancelled, Completed, Failed};
-use larder_messages::{RoomAccept, RoomOffer};
+use larder_messages::{RoomAccept, RoomOffer, RoomReport};
 use larder_rooms::{RoomLimits, StoredContent};
 use larder_testkit::Random;
 use std::ops::Range;
@@ -87,6 +87,35 @@ fn the_last_of_several_ranges_does_not_complete_it() {
 
     let mut five = [(); 5].map(|()| ben.read_from(&id, 0));
     assert_eq!(five.each_mut().map(|content| take(content).is_ok()), [false, true, true, true, true]);
+}
+
+#[test]
+fn a_range_that_is_back_first_fills_no_gaps() {
+    let (_server, mut anna, ben) = Server::with_two(RoomLimits::default());
+    let file = file_of(3 * PIECE);
+    let id = ben.accept(&anna.offer(offer_of(file.len())));
+    drop([0, PIECE, 2 * PIECE].map(|start| ben.read_from(&id, start)));
+    for (start, expected) in [(2 * PIECE, Active), (PIECE, Active), (0, Completed)] {
+        anna.serve(&id, &file, &mut ben.read_from(&id, start));
+        assert_eq!(anna.status(&id), expected, "from {start}");
+    }
+}
+
+#[test]
+fn a_receiver_with_one_position_has_all_before_it() {
+    let (_server, mut anna, ben) = Server::with_two(RoomLimits::default());
+    let file = file_of(100);
+    // A shell has a part from another room. A page has bytes of a channel, and has not reported the last.
+    for (verifies, bytes_transferred) in [(true, None), (false, Some(40))] {
+        let accept = RoomAccept { verifies, ..RoomAccept::default() };
+        let id = ben.acts.accept(&anna.offer(offer_of(100)), &accept).expect("it is offered").transfer_id;
+        anna.serve(&id, &file, &mut ben.acts.read(&id, 0..10).expect("it can be read"));
+        ben.acts
+            .report(&id, &RoomReport { bytes_transferred, ..RoomReport::default() })
+            .expect("it is taken");
+        anna.serve(&id, &file, &mut ben.read_from(&id, 50));
+        assert_eq!(anna.status(&id), Completed);
+    }
 }
 
 #[test]
