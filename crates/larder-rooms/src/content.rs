@@ -1,14 +1,15 @@
 //! The bytes of a transfer: how the receiver reads them, and how the sender's pieces arrive. Only a whole
 //! piece that has passed its checks goes to a reader.
 
+use crate::offer::short;
 use crate::participant::must_be_accepted;
 use crate::relay::{Checksums, Slot, StoredContent};
 use crate::room::{Room, no_transfer};
-use crate::transfer::Transfer;
+use crate::transfer::{SaveTask, Transfer};
 use crate::{MediaTypes, Participant};
 use bytes::Bytes;
 use larder_core::{Error, Result};
-use larder_messages::{ROOM_SENDER_LEFT, RoomStatus};
+use larder_messages::{ROOM_SENDER_LEFT, RoomAccept, RoomStatus, RoomTransfer};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
@@ -31,8 +32,8 @@ pub struct Content {
     range: Range<u64>,
     wake: Arc<Notify>,
     updates: watch::Receiver<()>,
-    /// True if it waits for a transfer that a timeout has ended.
-    outlasts_timeouts: bool,
+    /// True if the server saves it. It then waits for a transfer that a timeout has ended.
+    saves: bool,
 }
 
 /// What a reader does next.
@@ -64,23 +65,33 @@ impl Participant {
         self.read_in(&mut self.room.lock(), transfer_id, range)
     }
 
-    /// Begins to read all of the content, unless it is being read, or was read to its end. If a timeout ends
-    /// the transfer, this reader waits, and goes on when the sender repeats its offer.
+    /// Accepts an offer that the server saves and verifies, and begins to read all of it. A repetition gets
+    /// no reader. The reader outlasts timeouts, and the transfer counts as running until it is dropped.
     ///
     /// # Errors
-    /// Those of [`Participant::read`]; `Conflict` for a transfer that was accepted with sealed pieces.
-    pub fn read_alone(&self, transfer_id: &str) -> Result<Option<Content>> {
+    /// Those of [`Participant::accept`]; `Conflict` if the receiver gets the content in another way.
+    pub fn accept_to_save(&self, id: &str, accept: &RoomAccept) -> Result<(RoomTransfer, Option<Content>)> {
+        short("signature", &accept.signature)?;
         let mut room = self.room.lock();
-        let transfer = &room.transfers[self.readable(&room, transfer_id)?];
-        if transfer.entry.sealed {
-            return Err(Error::conflict("the transfer was accepted with sealed pieces"));
+        let index = self.own_transfer(&mut room, id, true)?;
+        let transfer = &room.transfers[index];
+        transfer.must_be_alive()?;
+        if transfer.save_task != SaveTask::Absent {
+            return Ok((transfer.shown(room.now().tick), None));
         }
-        if transfer.updates.receiver_count() > 0 || transfer.has_ended() {
-            return Ok(None);
+        if transfer.entry.sealed || transfer.updates.receiver_count() > 0 || transfer.has_ended() {
+            let error = Error::conflict("the transfer was accepted as a download");
+            return Err(error.advise("upload what has arrived, or ask for a new offer"));
         }
-        let mut content = self.read_in(&mut room, transfer_id, 0..u64::MAX)?;
-        content.outlasts_timeouts = true;
-        Ok(Some(content))
+        room.admit_again(index)?;
+        // A browser computes the hash only for a receiver who verifies, and a shell waits only for that one.
+        let accept = RoomAccept { verifies: true, sealed: false, ..accept.clone() };
+        let transfer = self.accept_at(&mut room, index, &accept)?;
+        let mut content = self.read_in(&mut room, &transfer.transfer_id, 0..u64::MAX)?;
+        content.saves = true;
+        room.transfers[index].save_task = SaveTask::Running;
+        room.count_senders();
+        Ok((transfer, Some(content)))
     }
 
     /// Returns the checksums of a transfer, which its receiver computes.
@@ -108,7 +119,7 @@ impl Participant {
             return Err(Error::conflict(ROOM_SENDER_LEFT));
         }
         let updates = room.transfers[index].updates.subscribe();
-        Ok(Content { receiver: self.clone(), transfer_id, range, wake, updates, outlasts_timeouts: false })
+        Ok(Content { receiver: self.clone(), transfer_id, range, wake, updates, saves: false })
     }
 
     /// Checks that [`Participant::read`] is allowed, and changes nothing.
@@ -193,6 +204,16 @@ impl Content {
         }
     }
 
+    /// Checks that what was read is still wanted.
+    ///
+    /// # Errors
+    /// `Conflict` or `NotFound` if the transfer has gone wrong for good, or its room has ended.
+    pub fn must_be_wanted(&self) -> Result<()> {
+        let room = self.receiver.room.lock();
+        let transfer = &room.transfers[self.index(&room)?];
+        if transfer.has_lapsed { Ok(()) } else { transfer.must_be_alive() }
+    }
+
     /// Returns true if the room has forgotten the transfer. A new one may have its id.
     pub fn is_forgotten(&self) -> bool {
         self.updates.has_changed().is_err()
@@ -207,13 +228,13 @@ impl Content {
         if self.is_forgotten() { Err(no_transfer()) } else { Ok(index) }
     }
 
-    /// Becomes a reader again after a timeout, once the transfer goes on and the limits have a place for it.
+    /// Becomes a reader again after a timeout, once the transfer goes on. It has kept its place.
     fn rejoin(&self, room: &mut Room, index: usize) -> Result<Step> {
         let transfer = &room.transfers[index];
-        if !self.outlasts_timeouts || (transfer.has_ended() && !transfer.has_lapsed) {
+        if !self.saves || (transfer.has_ended() && !transfer.has_lapsed) {
             return Err(transfer.ended());
         }
-        if !transfer.has_lapsed && room.admit_again(index).is_ok() {
+        if !transfer.has_lapsed {
             let now = room.now().tick;
             room.transfers[index].reading_began(now);
             room.transfers[index].relay.add_reader(self.range.clone(), self.wake.clone());
@@ -270,7 +291,10 @@ impl Content {
 impl Drop for Content {
     fn drop(&mut self) {
         let mut room = self.receiver.room.lock();
-        if let Some(index) = room.index_of(&self.transfer_id) {
+        if let Ok(index) = self.index(&room) {
+            if self.saves {
+                room.transfers[index].save_task = SaveTask::Ended;
+            }
             room.transfers[index].relay.remove_reader(&self.wake);
             room.update_all();
         }

@@ -3,7 +3,7 @@
 use crate::offer::{self, plain_id, short};
 use crate::outbox::{Inbox, Outbox, text_of};
 use crate::room::{Person, Room};
-use crate::transfer::{News, Transfer};
+use crate::transfer::{News, SaveTask, Transfer};
 use crate::{RoomUser, StoredContent, not_joined, too_many};
 use larder_core::{Error, Result};
 use larder_gate::AccountCheck;
@@ -198,9 +198,18 @@ impl Participant {
     /// # Errors
     /// `RateLimited` if too many transfers run.
     pub fn accept(&self, transfer_id: &str, accept: &RoomAccept) -> Result<RoomTransfer> {
-        let signature = short("signature", &accept.signature)?;
+        short("signature", &accept.signature)?;
         let mut room = self.room.lock();
         let index = self.own_transfer(&mut room, transfer_id, true)?;
+        self.accept_at(&mut room, index, accept)
+    }
+
+    pub(crate) fn accept_at(
+        &self,
+        room: &mut Room,
+        index: usize,
+        accept: &RoomAccept,
+    ) -> Result<RoomTransfer> {
         let now = room.now().tick;
         let address = |id: &str| room.person(id)?.sockets.last()?.browser;
         let ends = address(&room.transfers[index].entry.sender_id).zip(address(&self.id));
@@ -217,14 +226,14 @@ impl Participant {
             entry.accepted = true;
             entry.accept_sealed = accept.sealed;
             entry.sealed = accept.sealed && entry.offer_sealed;
-            entry.accept_signature = signature;
+            entry.accept_signature.clone_from(&accept.signature);
             entry.direct = is_direct && !entry.sealed;
             let RoomTransfer { room_id, transfer_id, .. } = &*entry;
             entry.content_url = Some(format!("/api/rooms/{room_id}/file-transfer/{transfer_id}/content"));
             transfer.news = Some(News::Accept);
         }
         transfer.touch(now);
-        Ok(announced(&mut room, index))
+        Ok(announced(room, index))
     }
 
     /// Rejects an offer. An offer for all stays for the others.
@@ -242,7 +251,7 @@ impl Participant {
 
     /// Returns the transfer in which this participant receives an offer. For an offer for all, it is made if
     /// there is none, and for one who `accepts` also in place of one that has gone wrong.
-    fn own_transfer(&self, room: &mut Room, transfer_id: &str, accepts: bool) -> Result<usize> {
+    pub(crate) fn own_transfer(&self, room: &mut Room, transfer_id: &str, accepts: bool) -> Result<usize> {
         let index = room.find(&self.id, transfer_id)?;
         let named = &room.transfers[index];
         if named.entry.sender_id == self.id {
@@ -265,7 +274,7 @@ impl Participant {
             }
         }
         offer.must_be_alive()?;
-        if accepts {
+        if accepts && !earlier.is_some_and(|earlier| room.transfers[earlier].is_running()) {
             room.admit(&offer.entry.sender_id)?;
         }
         let entry =
@@ -294,7 +303,8 @@ impl Participant {
         Ok(announced(&mut room, index))
     }
 
-    /// Cancels a transfer. The sender can also cancel an offer for all, and with it all its transfers.
+    /// Cancels a transfer. The sender can also cancel an offer for all, and with it all its transfers. The
+    /// receiver can also cancel what is still being saved after its last byte.
     pub fn cancel(&self, transfer_id: &str) -> Result<()> {
         let mut room = self.room.lock();
         let index = room.find(&self.id, transfer_id)?;
@@ -302,6 +312,9 @@ impl Participant {
             self.as_sender(&room, transfer_id)?;
         }
         let who = if room.transfers[index].entry.sender_id == self.id { "sender" } else { "receiver" };
+        if who == "receiver" && room.transfers[index].save_task == SaveTask::Running {
+            room.transfers[index].reopen();
+        }
         named(&mut room, index).for_each(|t| t.cancel(Some(format!("the {who} has cancelled it"))));
         room.update_all();
         Ok(())

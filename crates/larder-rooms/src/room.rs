@@ -260,7 +260,7 @@ impl Room {
     /// # Errors
     /// `RateLimited` if too many have not ended, or if there is no memory for its list of files.
     pub(crate) fn add(&mut self, new: Transfer) -> Result<usize> {
-        let is_spare = |transfer: &Transfer| transfer.has_ended() && !transfer.relay.has_readers();
+        let is_spare = |transfer: &Transfer| transfer.has_ended() && !transfer.is_running();
         if !fits(self.transfers.iter().filter(|transfer| !is_spare(transfer)), &new) {
             let error = too_many("the room has too many offers, or too many files in them".to_owned());
             return Err(error.advise("cancel an offer, or open another room"));
@@ -350,7 +350,7 @@ impl Room {
             offer.into_iter().for_each(|index| self.transfers[index].touch(now));
         }
         self.update_all();
-        let is_read = self.transfers.iter().any(|transfer| transfer.relay.has_readers());
+        let is_read = self.transfers.iter().any(Transfer::is_read);
         let has_staying = self.transfers.iter().any(|transfer| transfer.entry.stays && !transfer.has_ended());
         if is_read || has_staying || self.people.iter().any(|person| !person.sockets.is_empty()) {
             self.used_at = now;

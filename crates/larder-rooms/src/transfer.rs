@@ -42,6 +42,7 @@ pub(crate) struct Transfer {
     pub(crate) news: Option<News>,
     /// True if a timeout has ended it, and not a person. The same offer then begins it again.
     pub(crate) has_lapsed: bool,
+    pub(crate) save_task: SaveTask,
     /// Wakes each [`crate::Content`] of it: after each update, and when it is dropped.
     pub(crate) updates: watch::Sender<()>,
     state: FileTransfer,
@@ -70,6 +71,15 @@ pub(crate) enum News {
     Offer,
     Accept,
     Change,
+}
+
+/// The state of the task that saves a transfer for its receiver.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SaveTask {
+    Absent,
+    /// Its [`crate::Content`] exists, perhaps after the last byte or a timeout.
+    Running,
+    Ended,
 }
 
 /// What a transfer waits for.
@@ -107,6 +117,7 @@ impl Transfer {
             relay: Relay::default(),
             news: Some(News::Offer),
             has_lapsed: false,
+            save_task: SaveTask::Absent,
             updates: watch::Sender::new(()),
             meter: TransferMeter::new(now, 0),
             is_rejected: false,
@@ -141,6 +152,7 @@ impl Transfer {
     /// Returns true if it counts towards the limits. One whose receiver is gone holds nothing.
     pub(crate) fn is_running(&self) -> bool {
         self.relay.has_readers()
+            || self.save_task == SaveTask::Running
             || (self.entry.receiver_id.is_some() && !self.has_ended() && !self.is_receiver_away)
     }
 
@@ -269,14 +281,25 @@ impl Transfer {
     /// Lets it fail, also if it is completed and not verified, or if only a timeout has ended it.
     pub(crate) fn fail(&mut self, why: String) {
         self.relay.clear();
-        let has_lapsed = std::mem::take(&mut self.has_lapsed);
-        if has_lapsed || (self.status() == RoomStatus::Completed && !self.entry.verified) {
-            self.reset_state();
-        }
+        self.reopen();
         if !self.has_ended() {
             self.apply(TransferInput::GivenUp(why.clone()));
             self.entry.error = Some(why);
         }
+    }
+
+    /// Takes back an end that is not final, so that another one can follow.
+    pub(crate) fn reopen(&mut self) {
+        let has_lapsed = std::mem::take(&mut self.has_lapsed);
+        if has_lapsed || (self.status() == RoomStatus::Completed && !self.entry.verified) {
+            self.reset_state();
+        }
+    }
+
+    /// Returns true if content is read, or is saved after its last byte.
+    pub(crate) fn is_read(&self) -> bool {
+        self.relay.has_readers()
+            || (self.save_task == SaveTask::Running && self.status() == RoomStatus::Completed)
     }
 
     /// Begins again after a timeout. A receiver who has accepted it only has to request content.

@@ -10,7 +10,7 @@ use crate::files::actor;
 use bytes::Bytes;
 use larder_api::Failure;
 use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, ProjectNumber, Result, Timestamp, existing};
-use larder_drive::{Actor, Drive, FileUpload, WriteTarget};
+use larder_drive::{Actor, Drive, FileUpload, UploadSpace, WriteTarget};
 use larder_gate::Lane;
 use larder_messages::{RoomAccept, RoomFile, RoomReport, RoomTransfer};
 use larder_rooms::Content;
@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 /// The content that one job stores, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
-/// The most files that one job publishes.
-const BATCH_FILES: usize = 64;
+/// A job ends once the paths that it has published have this many names. Each may be a new folder.
+const BATCH_NAMES: usize = 128;
 /// The most numbers that are tried for the name of a folder.
 const NAMES_MAX: u32 = 10_000;
 
@@ -39,6 +39,8 @@ struct FileWriter {
     /// The number of files that are published.
     done: usize,
     upload: FileUpload,
+    /// What `upload` takes of the quota.
+    space: UploadSpace,
     /// Content that is not written yet.
     unwritten: Bytes,
     hasher: blake3::Hasher,
@@ -50,7 +52,8 @@ impl ProjectUser<'_> {
     /// Accepts an offer into the folder `accept.path` of `project`, which is made if it is missing. Blocks.
     ///
     /// # Errors
-    /// 403 and 404 as for an upload; 400 for a path that is not a folder; 507 if the files do not fit.
+    /// 403 and 404 as for an upload; 400 for a path that is not a folder; 409 for a transfer that is a
+    /// download; 507 if the files do not fit.
     pub(super) fn accept(
         self,
         project: &str,
@@ -67,12 +70,8 @@ impl ProjectUser<'_> {
         }
         let receiver = self.participant;
         entered.drive.quota().check_room(receiver.transfer(id)?.file_size)?;
-        // A browser computes the hash only for a receiver who verifies, and a shell waits only for that one.
-        let accept = RoomAccept { verifies: true, ..accept.clone() };
-        let transfer = receiver.accept(id, &accept).map_err(refused)?;
-        let Some(mut content) = receiver.read_alone(&transfer.transfer_id).map_err(refused)? else {
-            return Ok(transfer);
-        };
+        let (transfer, content) = receiver.accept_to_save(id, accept).map_err(refused)?;
+        let Some(mut content) = content else { return Ok(transfer) };
         let mut files = receiver.files(&transfer.transfer_id)?;
         if files.is_empty() {
             let single =
@@ -84,6 +83,7 @@ impl ProjectUser<'_> {
             project: entered.number,
             actor: Actor { op_id: None, ..actor(&entered, self.by) },
             upload: entered.drive.upload(),
+            space: entered.drive.quota().upload_space(&self.by.user),
             drive: entered.drive,
             transfer: transfer.clone(),
             place,
@@ -122,6 +122,7 @@ async fn save(mut writer: Box<FileWriter>, content: &mut Content, lane: Lane) ->
             }
             writer.unwritten = batch.into();
         }
+        content.must_be_wanted()?;
         writer = lane.change(move || writer.write().map(|()| writer)).await?;
     }
     Ok(())
@@ -131,17 +132,24 @@ impl FileWriter {
     /// Writes content, and publishes the files that it completes.
     fn write(&mut self) -> Result<()> {
         let files = self.files.clone();
-        for file in files[self.done..].iter().take(BATCH_FILES) {
+        let mut names = 0;
+        for file in &files[self.done..] {
             let missing_bytes = file.size - self.upload.written_bytes();
             let bytes = self.unwritten.split_to(missing_bytes.min(self.unwritten.len() as u64) as usize);
             self.hasher.update(&bytes);
+            self.space.grow_to(self.upload.written_bytes() + bytes.len() as u64)?;
             self.upload.write(&bytes)?;
             if self.upload.written_bytes() < file.size {
                 break;
             }
             self.check_hash()?;
             self.publish(file)?;
+            self.space = self.drive.quota().upload_space(&self.actor.user);
             self.done += 1;
+            names += file.path.split('/').count();
+            if names >= BATCH_NAMES {
+                break;
+            }
         }
         Ok(())
     }

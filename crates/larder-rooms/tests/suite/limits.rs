@@ -106,6 +106,25 @@ fn a_paused_transfer_has_no_place_without_its_receiver() {
     assert_eq!(ben.acts.set_paused(&first, false).expect("it has the place").status, Pending);
 }
 
+#[test]
+fn what_is_being_saved_counts_until_it_is_cancelled() {
+    let (server, anna, ben) = Server::with_two(RoomLimits { room_transfers: 1, ..Default::default() });
+    // One has all its bytes at once, and a timeout ends the other.
+    for (size_bytes, status) in [(0, Completed), (5, Cancelled)] {
+        let id = ben.accept(&anna.offer(offer_of(size_bytes)));
+        let content = ben.save(&id).expect("it can be saved").expect("it is the first");
+        server.pass_s(30);
+        assert_eq!(ben.status(&id), status);
+        assert_eq!(kind(ben.acts.accept(&anna.offer(offer_of(5)), &RoomAccept::default())), RateLimited);
+        content.must_be_wanted().expect("it goes on");
+        ben.acts.cancel(&id).expect("it can be cancelled");
+        assert_eq!(anna.transfer(&id).error.as_deref(), Some("the receiver has cancelled it"));
+        assert_eq!(kind(content.must_be_wanted()), Conflict);
+        drop(content);
+        assert_eq!(server.rooms.counts().transfers, 0);
+    }
+}
+
 /// Max file size: 500MB (configurable). Chunk Size: 64KB (configurable).
 #[test]
 fn sizes_of_files_and_chunks_can_be_set() {

@@ -136,8 +136,8 @@ fn the_reader_for_a_project_outlasts_timeouts() {
     let file = file_of(9 * PIECE);
     let offer = RoomOffer { transfer_id: Some("ab".repeat(16)), ..offer_of(file.len()) };
     let id = ben.accept(&anna.offer(offer.clone()));
-    let read_alone = || ben.acts.read_alone(&id).expect("it can be read");
-    let mut content = read_alone().expect("it is the first");
+    let save = || ben.save(&id).expect("it can be saved");
+    let mut content = save().expect("it is the first");
     anna.answer(&id, &file);
     let mut got = take(&mut content).expect("it goes on");
     anna.socket = None;
@@ -145,17 +145,31 @@ fn the_reader_for_a_project_outlasts_timeouts() {
     assert_eq!((ben.status(&id), take(&mut content).ok()), (Cancelled, Some(Vec::new())));
     anna.connect();
     anna.offer(offer);
-    assert!(read_alone().is_none(), "nothing is saved twice");
+    assert!(save().is_none(), "nothing is saved twice");
     got.extend(anna.serve(&id, &file, &mut content));
     assert!(got == file);
     assert_eq!(ben.status(&id), Completed);
+    drop(content);
+    assert!(save().is_none(), "a late repetition succeeds, too");
+}
+
+#[test]
+fn what_is_downloaded_cannot_also_be_saved() {
+    let (_server, mut anna, ben) = Server::with_two(RoomLimits::default());
+    let id = ben.accept(&anna.offer(offer_of(5)));
+    let mut download = ben.read_from(&id, 0);
+    assert_eq!(kind(ben.save(&id)), Conflict);
+    anna.serve(&id, b"hello", &mut download);
+    drop(download);
+    assert_eq!(kind(ben.save(&id)), Conflict);
+    assert!(!anna.transfer(&id).verifies, "the sender would wait for ever");
 }
 
 #[test]
 fn the_reader_for_a_project_ends_with_its_transfer() {
     let (server, anna, ben) = Server::with_two(RoomLimits::default());
     let ids = [(); 3].map(|()| ben.accept(&anna.offer(offer_of(5))));
-    let readers = ids.each_ref().map(|id| ben.acts.read_alone(id).ok().flatten().expect("it is the first"));
+    let readers = ids.each_ref().map(|id| ben.save(id).ok().flatten().expect("it is the first"));
     server.pass_s(30);
     let [cancelled, failed, replaced] = &ids;
     ben.acts.cancel(cancelled).expect("it can be cancelled");
@@ -165,6 +179,13 @@ fn the_reader_for_a_project_ends_with_its_transfer() {
     assert_eq!(ends, [(Conflict, false), (Conflict, false), (NotFound, true)]);
     anna.offer(RoomOffer { transfer_id: Some(ben.transfer(failed).offer_id), ..offer_of(5) });
     assert_eq!(ben.transfer(failed).error.as_deref(), Some("the quota is full"));
+
+    let empty = ben.save(&anna.offer(offer_of(0))).ok().flatten().expect("it is the first");
+    drop((anna, ben));
+    server.pass_s(3600);
+    empty.must_be_wanted().expect("the room waits for it");
+    server.rooms.end(ROOM);
+    assert_eq!(kind(empty.must_be_wanted()), NotFound);
 }
 
 /// 4. File system full → Fail gracefully, notify user

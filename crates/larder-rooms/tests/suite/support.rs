@@ -115,6 +115,11 @@ impl Person {
         self.acts.read(id, start as u64..u64::MAX).expect("it can be read")
     }
 
+    /// Accepts an offer as for a project.
+    pub fn save(&self, id: &str) -> Result<Option<Content>> {
+        self.acts.accept_to_save(id, &RoomAccept::default()).map(|(_, content)| content)
+    }
+
     pub fn transfer(&self, id: &str) -> RoomTransfer {
         self.acts.transfer(id).expect("the transfer exists")
     }

@@ -194,6 +194,41 @@ fn a_full_quota_is_said_at_both_ends() {
 }
 
 #[test]
+fn files_that_are_being_saved_share_the_quota() {
+    let place = Place::new();
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    server.client().ok("PATCH", "/api/projects/home", &[JSON], br#"{"quota":2000000}"#);
+    let ids = ["a", "b"].map(|name| {
+        let offer = ben.post("offer", json!({ "filename": name, "file_size": 2_000_000 }));
+        let id = accept(&mut anna, &offer, json!({ "project": "home" }));
+        for first in [0, 15] {
+            assert_eq!(ben.send(&format!("PUT {id}/chunks/{first}"), &[], &file_of(15 << 16)).status, 204);
+        }
+        id
+    });
+    let mut error = |id| anna.send(&format!("GET {id}/progress"), &[], b"").json()["error"].to_string();
+    assert!(soon(|| ids.iter().any(|id| error(id).contains("quota"))));
+}
+
+#[test]
+fn saving_can_be_cancelled_after_the_last_byte() {
+    let place = Place::new();
+    let server = place.start();
+    let (mut anna, mut ben) = two(&server);
+    let mut owner = server.client();
+    // They have no bytes, so their transfer is completed at once.
+    let files: Vec<Value> =
+        (0..50_000).map(|number| json!({ "path": format!("{number}"), "size": 0 })).collect();
+    let offer = ben.post("offer", json!({ "filename": "a", "files": files }));
+    let cancelled = accept(&mut anna, &offer, json!({ "project": "home" }));
+    assert_eq!(anna.send(&format!("DELETE {cancelled}"), &[], b"").status, 204);
+    assert!(soon(|| owner.ok("GET", "/metrics", &[], b"").text().contains("larder_room_transfers 0\n")));
+    assert_eq!(once_set(&mut ben, &cancelled, "error"), "the receiver has cancelled it");
+    assert_eq!(owner.send("GET", "/dav/home/a/49999", &[], b"").expect("the server answers").status, 404);
+}
+
+#[test]
 fn a_saved_file_waits_for_the_hash_of_a_sender_who_signs() {
     let place = Place::new();
     let server = place.start();
