@@ -147,6 +147,16 @@ fn a_relay_cannot_change_what_is_sent_without_seals() {
 }
 
 #[test]
+fn a_name_adds_no_line_to_an_error() {
+    let world = World::new();
+    world.file("a\nforged", 2 * MIB);
+    let sender = world.send(&["a\nforged"]);
+    world.down.corrupt_content(true);
+    let refused = process::run(&mut without_drive(&world.ben, &["receive", &world.link(&sender)]), LIMIT_S);
+    assert!(refused.stderr.contains("a\\x0aforged arrived with wrong content"), "{refused}");
+}
+
+#[test]
 fn what_is_damaged_before_the_server_reaches_no_browser() {
     let world = World::new();
     write_secret(&world);

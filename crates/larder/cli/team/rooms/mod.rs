@@ -93,7 +93,7 @@ impl Visit<'_> {
             let advice = "what has arrived is kept: if the same files are sent again, only the rest moves";
             return Err(Error::unavailable(INTERRUPTED).advise(advice));
         }
-        outcome
+        outcome.map_err(in_one_line)
     }
 
     /// Prints a line, or a line of JSON with the field `event`.
@@ -160,6 +160,19 @@ impl Visit<'_> {
                 print(format!("Received {} as {path}", transfer.filename), value);
             }
         }
+    }
+}
+
+/// Returns an error to which the names and reasons of others add no lines.
+fn in_one_line(error: Error) -> Error {
+    let what = error.to_string();
+    if !what.contains('\n') {
+        return error;
+    }
+    let line = Error::new(error.kind(), escape::line(&what));
+    match error.hint() {
+        Some(hint) => line.advise(hint.to_owned()),
+        None => line,
     }
 }
 
