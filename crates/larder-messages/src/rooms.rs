@@ -24,6 +24,8 @@ pub const ROOM_FOLDERS_MAX: usize = 2 * ROOM_FILES_MAX;
 pub const ROOM_SENDER_LEFT: &str = "the sender has left";
 /// The error of a transfer in which nothing has moved for too long. The same offer lets it go on.
 pub const ROOM_NO_ACTIVITY: &str = "no activity";
+/// A part of the error for a piece that has arrived damaged. It is requested again, or its transfer fails.
+pub const ROOM_PIECE_DAMAGED: &str = "the piece is damaged";
 
 /// A room to open.
 #[derive(Serialize, Deserialize, ToSchema)]

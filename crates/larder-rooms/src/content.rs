@@ -9,7 +9,7 @@ use crate::transfer::{SaveTask, Transfer};
 use crate::{MediaTypes, Participant};
 use bytes::Bytes;
 use larder_core::{Error, Result};
-use larder_messages::{ROOM_SENDER_LEFT, RoomAccept, RoomStatus, RoomTransfer};
+use larder_messages::{ROOM_PIECE_DAMAGED, ROOM_SENDER_LEFT, RoomAccept, RoomStatus, RoomTransfer};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
@@ -352,7 +352,7 @@ impl ArrivingPiece {
             }
             room.update_all();
         }
-        Error::invalid(format!("body: {why}"))
+        Error::invalid(format!("body: {ROOM_PIECE_DAMAGED}: {why}"))
     }
 }
 

@@ -15,7 +15,8 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Method, header};
 use larder_core::{Error, ErrorKind, PieceCipher, Result, hex};
 use larder_messages::{
-    ROOM_CHUNK_BYTES, ROOM_NO_ACTIVITY, RoomOffer, RoomPieces, RoomReport, RoomStatus, RoomTransfer,
+    ROOM_CHUNK_BYTES, ROOM_NO_ACTIVITY, ROOM_PIECE_DAMAGED, RoomOffer, RoomPieces, RoomReport, RoomStatus,
+    RoomTransfer,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -364,7 +365,7 @@ impl Sender<'_> {
                 match self.room.answer(self.room.ask(Method::PUT, &path, &fields, body).await?).await {
                     Ok(_) => self.room.moved(),
                     // It has arrived damaged: the server asks for it again, or lets its transfer fail.
-                    Err(error) if error.kind() == ErrorKind::Invalid => {}
+                    Err(error) if error.what().contains(ROOM_PIECE_DAMAGED) => {}
                     // The piece is not needed any more.
                     Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
                     Err(error) => return Err(self.room.outdated(error)),

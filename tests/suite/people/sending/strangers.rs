@@ -171,3 +171,14 @@ fn what_is_damaged_before_the_server_reaches_no_browser() {
     assert!(browser.take().body == SECRET.repeat(2 * MIB / SECRET.len()).as_bytes());
     assert_eq!(sender.process.ended().code(), Some(0));
 }
+
+#[test]
+fn a_piece_that_is_refused_for_good_ends_its_sender() {
+    let world = World::new();
+    world.file("note", 5);
+    let sender = world.send(&["note", "--plain"]);
+    world.up.edit(Some(["sha-256=:", "sha-999=:"]));
+    let ended = world.receive(&sender);
+    assert!(ended.stderr.contains("the sender cannot go on"), "{ended}");
+    assert_eq!(sender.process.ended().code(), Some(2));
+}
