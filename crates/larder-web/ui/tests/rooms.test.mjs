@@ -380,6 +380,7 @@ test("a hash that got lost follows when the connection is back", async () => {
   const lost = sender.waitForEvent("requestfailed");
   await button(saver, "Save here").click();
   await Promise.all([lost, shows(sender, "Checking …")]);
+  await button(saver, "Cancel").waitFor();
   await sender.unroute("**/offer");
   await sender.evaluate(() => dispatchEvent(new Event("offline")));
   await shows(saver, "Saved in “home”");

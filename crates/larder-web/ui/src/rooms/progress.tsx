@@ -83,6 +83,8 @@ export function Progress(props: { transfer: Transfer }) {
     isReceiver() && !isOver(own()) && own().waiting_for === own().receiver_id && !isArriving(own());
   const isChecked = () => (!own().verifies || own().verified) && !isArriving(own());
   const isDone = () => own().status === "completed" && isChecked();
+  /** The server's save into a project outlasts a timeout, and the last byte. */
+  const isSaving = () => place() && (hasLapsed(own()) || (own().status === "completed" && !own().verified));
   const isPaused = () => own().status === "paused" && own().waiting_for !== own().receiver_id;
   const isMoving = () => own().status === "active" && own().speed_bytes_per_s > 0;
 
@@ -91,8 +93,7 @@ export function Progress(props: { transfer: Transfer }) {
     if (status === "completed" && !isChecked()) return texts().checking;
     if (status === "completed" && !isReceiver()) return texts().sent;
     if (status === "completed") return place() ? texts().saved(visible(place()!.name)) : texts().received;
-    // The server keeps what it has saved so far.
-    if (place() && hasLapsed(own())) return texts().waiting(nameOf(own().sender_id));
+    if (isSaving()) return texts().waiting(nameOf(own().sender_id));
     if (status === "failed" || status === "cancelled" || status === "rejected") return texts()[status];
     if (isStopped()) return texts().stopped;
     if (isPaused()) return texts().paused;
@@ -138,7 +139,7 @@ export function Progress(props: { transfer: Transfer }) {
             <Icon name={isPaused() ? "play" : "pause"} />
           </button>
         </Show>
-        <Show when={!isOver(own())}>
+        <Show when={!isOver(own()) || isSaving()}>
           <button class="btn icon" aria-label={texts().cancel} onClick={() => change("DELETE")}>
             <Icon name="close" />
           </button>
