@@ -59,14 +59,14 @@ fn answered(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
     queries
 }
 
-/// Runs `test`, and again if it fails after 2 s or more. For some answers, the client waits no longer than
+/// Runs `test`, and again if it fails after 1 s or more. For a peer, the client waits little longer than
 /// that, and a busy machine may stop the thread that sends them.
 pub(crate) fn with_attempts(test: impl Fn()) {
     for _ in 1..5 {
         let begun = Instant::now();
         match catch_unwind(AssertUnwindSafe(&test)) {
             Ok(()) => return,
-            Err(failure) if begun.elapsed() < Duration::from_secs(2) => resume_unwind(failure),
+            Err(failure) if begun.elapsed() < Duration::from_secs(1) => resume_unwind(failure),
             Err(_) => {}
         }
     }

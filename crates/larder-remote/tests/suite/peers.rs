@@ -123,16 +123,16 @@ fn serve_both(listener: TcpListener) {
 }
 
 /// Fetches chunks with a peer from which it gets none. Returns what the reader says about that peer.
-fn fetch_past_peer(address: SocketAddr, fingerprint: &str) -> Option<String> {
-    let mut trouble = None;
+fn fetch_past_peer(address: SocketAddr, fingerprint: &str) -> PeerStatus {
+    let mut peer = PeerStatus::default();
     with_server(serve_both, |origin| {
         introduce(origin, address, fingerprint, 0);
         assert_eq!(fetch(origin).expect("the server answers"), [Some(Bytes::from("hello")), None]);
         let mut status = origin.peers().status();
         assert_eq!((status.server_bytes, status.devices[0].received_bytes), (5, 0));
-        trouble = status.devices.remove(0).trouble;
+        peer = status.devices.remove(0);
     });
-    trouble
+    peer
 }
 
 #[test]
@@ -145,8 +145,9 @@ fn the_server_replaces_a_peer_that_misbehaves() {
             let address = device.local_addr().expect("the address is bound");
             let config = config.clone();
             let misbehaving = std::thread::spawn(move || give(&device, &config, send));
-            let trouble = fetch_past_peer(address, &fingerprint);
-            assert_eq!(trouble.as_deref() == Some("sent wrong bytes"), at == 0);
+            let peer = fetch_past_peer(address, &fingerprint);
+            assert_eq!(peer.trouble.as_deref() == Some("sent wrong bytes"), at == 0);
+            assert!(peer.requests > 0, "its summary came too late, so it would wait for ever");
             misbehaving.join().expect("the reader leaves");
         });
     }
@@ -240,7 +241,8 @@ fn a_lie_in_a_focused_round_is_not_passed_on() {
 #[test]
 fn chunks_come_from_the_server_if_no_peer_is_reached() {
     // Nothing listens at this port.
-    with_attempts(|| assert!(fetch_past_peer(([127, 0, 0, 1], 1).into(), &"ab".repeat(32)).is_some()));
+    let address = ([127, 0, 0, 1], 1).into();
+    with_attempts(|| assert!(fetch_past_peer(address, &"ab".repeat(32)).trouble.is_some()));
 }
 
 #[test]
