@@ -285,8 +285,7 @@ impl Reply {
         if hex::bytes(salt).is_some_and(|salt| !salt.is_empty() && summary.starts_with(&salt)) {
             return StatusCode::NO_CONTENT;
         }
-        // A limit may be so low that the reader would never get it.
-        self.parts.pace.stream(Flow::Up).moved(summary.len());
+        // No limit applies: it may be so low that the reader would never get the summary.
         let _ = self.frames.try_send(summary);
         StatusCode::OK
     }
