@@ -20,6 +20,9 @@ use tokio::sync::Notify;
 
 /// The most devices that are introduced to one another. A larger network has several such groups.
 const GROUP_MAX: usize = 32;
+/// A device that has this many entries in a list gets no remembered one. Each of its certificates is an
+/// entry, so it could push out all others.
+const REMEMBERED_MAX: usize = 4;
 
 /// Returns the token of the device with this id, if that may read the project.
 type FindReader<'a> = &'a dyn Fn(&str) -> Result<Option<Token>>;
@@ -159,13 +162,14 @@ impl Caches {
         let group = near.chunks(GROUP_MAX).find(|group| group.iter().any(|link| Arc::ptr_eq(link, own)));
         let others = group.into_iter().flatten().filter(|link| !Arc::ptr_eq(link, own));
         // The newest first: an older connection of the same process may be dead.
-        let present = others.rev().map(|link| link.as_peer());
+        let present = others.rev().map(|link| (link.as_peer(), PEERS_MAX));
         let itself = own.as_peer();
         let mut peers: Vec<WirePeer> = Vec::new();
-        for peer in present.chain(known) {
+        for (peer, entries_max) in present.chain(known.into_iter().map(|peer| (peer, REMEMBERED_MAX))) {
             let is_repeated = peers.iter().any(|other| is_covered(&peer, other));
             let is_itself = peer.listener.is_some() && is_covered(&peer, &itself);
-            if is_repeated || is_itself || peers.len() == PEERS_MAX {
+            let entries = peers.iter().filter(|other| other.device == peer.device).count();
+            if is_repeated || is_itself || entries >= entries_max || peers.len() == PEERS_MAX {
                 continue;
             }
             let Some(token) = reader(&peer.device)? else { continue };

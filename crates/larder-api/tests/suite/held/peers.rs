@@ -3,7 +3,7 @@
 use super::{HOME, at};
 use crate::support::World;
 use larder_core::{ChunkId, ProjectNumber};
-use larder_protocol::{ChunkReply, WireHolderState, WireListener, WireNeighbourhood, WirePeer};
+use larder_protocol::{ChunkReply, PEERS_MAX, WireHolderState, WireListener, WireNeighbourhood, WirePeer};
 use larder_team::{Caller, HolderConnection};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -68,6 +68,25 @@ fn a_remembered_peer_stays_only_if_it_has_access() {
     let id = second.device();
     let elsewhere = ProjectNumber(HOME.0 + 1);
     assert_eq!(world.team.access().reading_device(id, elsewhere).expect("the records are read"), None);
+}
+
+#[test]
+fn new_certificates_of_one_device_push_out_no_other() {
+    let world = World::new();
+    let [own, honest, hostile] = [(); 3].map(|()| super::registered(&world).1);
+    let own = connect(&world, &own, ["10.0.0.1", "10.0.0.1:1"], &[]);
+    let honest = connect(&world, &honest, ["10.0.0.2", "10.0.0.2:1"], &[]);
+    let mut list = peers(&world, &own);
+    let remembered = list[0].clone();
+    drop(honest);
+    for port in 1..=PEERS_MAX {
+        let listens = format!("10.0.0.3:{port}");
+        let _hostile = connect(&world, &hostile, ["10.0.0.3", &listens], &[]);
+        list = peers(&world, &own);
+        assert_eq!(list[0].listener.as_ref().map(|at| &at.fingerprint), Some(&fingerprint(&listens)));
+    }
+    assert!(list.contains(&remembered));
+    assert_eq!(list.len(), 5);
 }
 
 /// Shares a cache that claims all chunks, and answers each call with `body`. Returns the number of calls.
