@@ -8,6 +8,7 @@
 //! next source. The server is asked for whatever no neighbour has.
 
 use crate::Tick;
+use larder_core::ChunkId;
 use std::time::Duration;
 
 /// The most sources that are remembered. More are only if each has a part.
@@ -28,8 +29,11 @@ const TRIAL_CHUNKS: usize = 4;
 /// A neighbour loses its part after [`GRACE`] and this many times the expected time.
 const LATE_FACTOR: u32 = 4;
 const GRACE: Duration = Duration::from_secs(1);
-/// The most time for a part, unless one chunk needs more. A neighbour that loses a part after this long
-/// without a chunk has failed.
+/// Once a call has waited this long for neighbours for nothing, it asks the server first: after two silent
+/// ones.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The most time for a part, unless one chunk needs more. Once a call has waited this long for nothing, each
+/// neighbour that loses a part has failed.
 const LIMIT_MAX: Duration = Duration::from_secs(30);
 /// The most time for one chunk: the longest one at 3.5 KiB/s. Only the best source gets a part, so one that
 /// is this slow has no substitute.
@@ -44,19 +48,26 @@ const REST_MAX: Duration = Duration::from_secs(300);
 /// The time for which a neighbour is left out after it has sent wrong bytes.
 const LIAR_REST: Duration = Duration::from_secs(3600);
 
-/// Names a source. The caller chooses the numbers of neighbours.
+/// Names a source: the server, or a device with all of its processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceId(pub u64);
 
 impl SourceId {
     /// The server.
     pub const SERVER: Self = Self(u64::MAX);
+
+    /// Returns the name of the device with this id.
+    pub fn of_device(id: &str) -> Self {
+        Self(ChunkId::from_body(id.as_bytes()).prefix() >> 1)
+    }
 }
 
 /// Chunks to ask of one source in one request.
 pub struct SourcePart {
     /// The source.
     pub source: SourceId,
+    /// The index of its offer, in the order of [`WantedChunks::offer`]. That of the server is after them all.
+    pub offer: usize,
     /// The indexes of the chunks in their call, ascending. There is one at least.
     pub chunks: Vec<usize>,
     /// The time after which the caller ends the request with [`PartEnd::Abandoned`]. The server has none.
@@ -83,6 +94,8 @@ pub struct WantedChunks {
     offers: Vec<(SourceId, Vec<bool>)>,
     /// The time at which the present part began, or its last chunk arrived.
     moved_at: Tick,
+    /// The time for which it has waited for chunks that neighbours did not send.
+    lost: Duration,
     is_focused: bool,
 }
 
@@ -90,7 +103,13 @@ impl WantedChunks {
     /// Wants this many chunks, all of which the server may have.
     pub fn new(count: usize) -> Self {
         let offers = vec![(SourceId::SERVER, vec![true; count])];
-        Self { is_missing: vec![true; count], offers, moved_at: Tick(0), is_focused: false }
+        Self {
+            is_missing: vec![true; count],
+            offers,
+            lost: Duration::ZERO,
+            moved_at: Tick(0),
+            is_focused: false,
+        }
     }
 
     /// Wants chunks from devices alone, for a server.
@@ -105,6 +124,7 @@ impl WantedChunks {
     }
 
     /// Adds a neighbour, with the indexes of the chunks that it may have. Among equals, the first is asked.
+    /// A device makes an offer for each of its caches. They share its speed, its failures and its lies.
     pub fn offer(&mut self, neighbour: SourceId, may_have: &dyn Fn(usize) -> bool) {
         let chunks = (0..self.is_missing.len()).map(may_have).collect();
         self.offers.insert(self.offers.len() - 1, (neighbour, chunks));
@@ -173,12 +193,17 @@ impl Sources {
         let ranks = wanted.offers.iter().map(|(id, _)| self.source(now, *id).rank(now, tries_server));
         let ranks: Vec<Option<Duration>> = ranks.collect();
         let offers = &wanted.offers;
+        let prefers_server = wanted.lost >= PATIENCE && !self.is_resting(now, SourceId::SERVER);
         let candidates = |at| {
             let ranked = ranks.iter().enumerate().filter_map(|(offer, rank)| Some(((*rank)?, offer)));
             ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].1[at])
         };
         let missing = (0..wanted.is_missing.len()).filter(|at| wanted.is_missing[*at]);
-        let best = missing.filter_map(|at| Some((at, candidates(at).min()?.1)));
+        let best = missing.filter_map(|at| {
+            let (_, offer) = candidates(at)
+                .min_by_key(|(rank, offer)| (prefers_server && offer + 1 < offers.len(), *rank))?;
+            Some((at, offer))
+        });
         let mut best = best.filter(|(_, offer)| !wanted.is_focused || offer + 1 < offers.len()).peekable();
         let chosen = best.peek()?.1;
         let is_server = offers[chosen].0 == SourceId::SERVER;
@@ -205,7 +230,7 @@ impl Sources {
         wanted.moved_at = now;
         let time_for = |count: usize| GRACE.saturating_add(cost.saturating_mul(LATE_FACTOR * count as u32));
         let limit = time_for(chunks.len()).min(time_for(1).clamp(LIMIT_MAX, CHUNK_LIMIT_MAX));
-        Some(SourcePart { source: source.id, chunks, limit: (!is_server).then_some(limit) })
+        Some(SourcePart { source: source.id, offer: chosen, chunks, limit: (!is_server).then_some(limit) })
     }
 
     /// Records that a chunk of `part` has arrived with the right bytes. `at` is its index in the call.
@@ -231,32 +256,34 @@ impl Sources {
         if source.parts == 0 {
             source.since = now;
         }
-        // It has kept the call waiting without a chunk.
-        let silence = now.since(wanted.moved_at);
-        if silence > source.pace && part.chunks.iter().any(|at| wanted.is_missing[*at]) {
+        // The time for which it has kept the call waiting without a chunk.
+        let is_whole = part.chunks.iter().all(|at| !wanted.is_missing[*at]);
+        let silence = if is_whole { Duration::ZERO } else { now.since(wanted.moved_at) };
+        if part.source != SourceId::SERVER {
+            wanted.lost += silence;
+        }
+        if silence > source.pace {
             source.pace = silence;
             source.samples = source.samples.max(1);
         }
         match end {
             // It may be asked again, with more time, if all others are even slower.
-            PartEnd::Abandoned if silence < LIMIT_MAX || part.limit.is_none() => return,
+            PartEnd::Abandoned if wanted.lost < LIMIT_MAX || part.limit.is_none() => return,
             PartEnd::Answered => {}
             // Its other parts fail for the same reason.
-            PartEnd::Failed if now < source.rests_until => {}
+            PartEnd::Failed | PartEnd::Abandoned if now < source.rests_until => {}
             PartEnd::Failed | PartEnd::Abandoned => {
                 source.rests_until = now.after((REST * (1 << source.failures.min(8))).min(REST_MAX));
                 source.failures = source.failures.saturating_add(1);
             }
-            PartEnd::Lied => self.ban(now, part.source),
+            PartEnd::Lied => source.rests_until = now.after(LIAR_REST),
         }
-        for (_, may_have) in wanted.offers.iter_mut().filter(|(id, _)| *id == part.source) {
-            part.chunks.iter().for_each(|at| may_have[*at] = false);
+        let (_, may_have) = &mut wanted.offers[part.offer];
+        if end == PartEnd::Abandoned {
+            // Otherwise, many silent neighbours take turns: the first is back before the last has failed.
+            may_have.fill(false);
         }
-    }
-
-    /// Leaves out a source that has lied. The id may also stand for all sources of one device.
-    pub fn ban(&mut self, now: Tick, id: SourceId) {
-        self.source(now, id).rests_until = now.after(LIAR_REST);
+        part.chunks.iter().for_each(|at| may_have[*at] = false);
     }
 
     /// Returns true if a source has failed or lied, and is left out for now.

@@ -64,7 +64,7 @@ impl PeerFetch<'_> {
             let Some(part) = part else { break };
             let ids: Vec<ChunkId> = part.chunks.iter().map(|at| self.wanted.ids[*at]).collect();
             let wanted = ChunkFetch { ids: &ids, ..self.wanted };
-            let end = match offers.iter().find(|(neighbour, _)| neighbour.id == part.source) {
+            let end = match offers.get(part.offer) {
                 Some((neighbour, _)) => self.part_of_peer(&mut call, neighbour, &part, &wanted),
                 None => self.part_of_server(&mut call, &part, &wanted),
             };
@@ -84,15 +84,15 @@ impl PeerFetch<'_> {
         }
     }
 
-    /// Returns the peers that are reached and have not lied, and which of the chunks each may have. Waits
+    /// Returns the peers that are reached and not left out, and which of the chunks each may have. Waits
     /// briefly for the first list, and for summaries if the present ones lack a chunk.
     pub(super) fn offers(&self) -> Result<Vec<(Arc<Neighbour>, Vec<bool>)>> {
         let ChunkFetch { of, ids, .. } = self.wanted;
         let mut news = self.peers.news.subscribe();
         loop {
             let mut neighbours = self.peers.valid();
-            neighbours.retain(|one| !self.peers.sources.lock().is_resting(self.peers.now(), one.device_id));
             neighbours.iter().for_each(|neighbour| neighbour.refresh(&self.peers.news));
+            neighbours.retain(|one| !self.peers.sources.lock().is_resting(self.peers.now(), one.id));
             // Before the offers: an answer in between must not be missed.
             let until = self.awaited_until(&neighbours).filter(|until| *until > Instant::now());
             let offers =
@@ -197,7 +197,6 @@ impl PeerFetch<'_> {
         let FailedPart { part, began, has_lied, error } = failed;
         if has_lied {
             neighbour.moved.has_lied.store(true, Ordering::Relaxed);
-            self.peers.sources.lock().ban(self.peers.now(), neighbour.device_id);
             tracing::warn!(device = neighbour.peer.device, "a peer sent wrong content");
             Ok(PartEnd::Lied)
         } else if self.is_over() {

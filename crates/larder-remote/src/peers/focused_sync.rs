@@ -37,8 +37,7 @@ impl<'a> FocusedSync<'a> {
         for _ in 0..FocusRound::ROUNDS_MAX {
             let part = peers.sources.lock().next_part(peers.now(), &mut self.chunks);
             let Some(part) = part else { break };
-            let offer = offers.iter().find(|(neighbour, _)| neighbour.id == part.source);
-            let (neighbour, _) = offer.expect("only neighbours get parts of a focused sync");
+            let (neighbour, _) = offers.get(part.offer).expect("only neighbours get parts of a focused sync");
             let end = self.round(neighbour, &part, arrived);
             let how = *end.as_ref().unwrap_or(&PartEnd::Abandoned);
             peers.sources.lock().ended(peers.now(), &mut self.chunks, &part, how);

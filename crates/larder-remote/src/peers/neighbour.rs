@@ -31,10 +31,8 @@ const SALT_BYTES: usize = 16;
 /// A device that may read the project.
 pub struct Neighbour {
     pub(super) peer: WirePeer,
-    /// Names this process of the device.
+    /// Names the device, whatever certificate it shows.
     pub(super) id: SourceId,
-    /// Names the device, whatever certificate it shows. A lie counts against this.
-    pub(super) device_id: SourceId,
     /// A client for each of its addresses; none if it only takes chunks.
     clients: Vec<(SocketAddr, ApiClient)>,
     connections: ChunkConnections,
@@ -83,8 +81,7 @@ impl Neighbour {
         let state =
             NeighbourState { summary: None, client: 0, asked_at: None, asks_at: now, retry, used_at: now };
         Self {
-            id: source_id(&format!("{}/{fingerprint}", peer.device)),
-            device_id: source_id(&peer.device),
+            id: SourceId::of_device(&peer.device),
             clients: clients.collect(),
             connections: ChunkConnections::default(),
             state: Mutex::new(state),
@@ -206,10 +203,6 @@ impl Neighbour {
     pub(super) fn end(&self) {
         self.gone.cancel();
     }
-}
-
-fn source_id(name: &str) -> SourceId {
-    SourceId(ChunkId::from_body(name.as_bytes()).prefix() >> 1)
 }
 
 /// Returns the summary of a peer with its salt: `known`, if that is still the same.

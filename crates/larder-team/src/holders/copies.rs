@@ -65,8 +65,7 @@ impl Copies {
         loop {
             let part = self.sources.lock().next_part(self.now(), &mut wanted);
             let Some(part) = part else { return Ok((0..ids.len()).all(|at| !wanted.is_missing(at))) };
-            let asked = caches.iter().find(|(source, _)| *source == part.source);
-            let (_, cache) = asked.expect("only these devices were offered");
+            let (_, cache) = &caches[part.offer];
             let asked: Vec<ChunkId> = part.chunks.iter().map(|at| ids[*at]).collect();
             let due = self.now().after(part.limit.unwrap_or_default());
             let [mut is_refused, mut has_lied] = [false; 2];
@@ -104,21 +103,14 @@ impl Copies {
         }
     }
 
-    /// Returns the connections that may be asked. A liar that connects again is still the same source.
+    /// Returns the connections that may be asked, the newest first. Those of one device are one source.
     fn caches(&self) -> Vec<(SourceId, Arc<CacheLink>)> {
         let all =
             self.holders.upgrade().map(|holders| holders.caches.links(self.project)).unwrap_or_default();
         let sources = self.sources.lock();
-        let mut caches: Vec<(SourceId, Arc<CacheLink>)> = Vec::new();
-        for cache in all.into_iter().rev().filter(|cache| !cache.link.is_paused()) {
-            // One device may have several caches. They are numbered in the order in which they are met.
-            let number = caches.iter().filter(|(_, other)| other.device == cache.device).count();
-            let source =
-                SourceId(ChunkId::from_body(format!("{number}{}", cache.device).as_bytes()).prefix() >> 1);
-            caches.push((source, cache));
-        }
-        caches.retain(|(source, _)| !sources.is_resting(self.now(), *source));
-        caches
+        let caches = all.into_iter().rev().filter(|cache| !cache.link.is_paused());
+        let caches = caches.map(|cache| (SourceId::of_device(&cache.device), cache));
+        caches.filter(|(source, _)| !sources.is_resting(self.now(), *source)).collect()
     }
 
     fn now(&self) -> Tick {

@@ -89,13 +89,17 @@ fn new_certificates_of_one_device_push_out_no_other() {
     assert_eq!(list.len(), 5);
 }
 
-/// Shares a cache that claims all chunks, and answers each call with `body`. Returns the number of calls.
-fn share(world: &World, project: ProjectNumber, body: &'static [u8]) -> Arc<AtomicUsize> {
-    let device = super::registered(world).1;
-    let (connection, mut calls) = world.team.holders().connect_cache(&device, project).expect("it connects");
+/// Returns the state of a cache that claims all chunks.
+fn claim_of_all() -> WireHolderState {
     let mut state = WireHolderState::default();
     state.set_summary(&[255; 16 + 64]);
-    connection.set_state(state);
+    state
+}
+
+/// Shares a cache that claims all chunks, and answers each call with `body`. Returns the number of calls.
+fn share(world: &World, device: &Caller, project: ProjectNumber, body: &'static [u8]) -> Arc<AtomicUsize> {
+    let (connection, mut calls) = world.team.holders().connect_cache(device, project).expect("it connects");
+    connection.set_state(claim_of_all());
     let count = Arc::<AtomicUsize>::default();
     let counted = count.clone();
     std::thread::spawn(move || {
@@ -109,18 +113,47 @@ fn share(world: &World, project: ProjectNumber, body: &'static [u8]) -> Arc<Atom
     count
 }
 
+fn is_healed(world: &World) -> bool {
+    let id = ChunkId::from_body(b"lost");
+    world.team.drives().heal(HOME, &id);
+    world.team.home().chunks().get(&id).is_ok_and(|body| body == b"lost"[..])
+}
+
 #[test]
 fn only_right_bytes_from_the_same_project_heal() {
     let world = World::new();
-    let id = ChunkId::from_body(b"lost");
-    let is_healed = || {
-        world.team.drives().heal(HOME, &id);
-        world.team.home().chunks().get(&id).is_ok_and(|body| body == b"lost"[..])
-    };
-    let foreign = share(&world, ProjectNumber(HOME.0 + 1), b"lost");
-    let liar = share(&world, HOME, b"lies");
-    assert!(!is_healed() && !is_healed());
-    assert_eq!([foreign, liar].map(|calls| calls.load(Ordering::Relaxed)), [0, 1], "a liar is asked once");
-    share(&world, HOME, b"lost");
-    assert!(is_healed());
+    let [foreign, liar, honest] = [(); 3].map(|()| super::registered(&world).1);
+    let foreign = share(&world, &foreign, ProjectNumber(HOME.0 + 1), b"lost");
+    let [older, newer] = [(); 2].map(|()| share(&world, &liar, HOME, b"lies"));
+    assert!(!is_healed(&world) && !is_healed(&world));
+    let calls = [foreign, older, newer].map(|calls| calls.load(Ordering::Relaxed));
+    assert_eq!(calls, [0, 0, 1], "a liar is asked once, over all of its connections");
+    // The newer cache of this device lacks the chunk.
+    share(&world, &honest, HOME, b"lost");
+    share(&world, &honest, HOME, b"");
+    assert!(is_healed(&world));
+}
+
+#[test]
+fn silent_connections_of_one_device_do_not_stop_healing() {
+    let world = World::new();
+    let [honest, hostile] = [(); 2].map(|()| super::registered(&world).1);
+    share(&world, &honest, HOME, b"lost");
+    let waits = Arc::<AtomicUsize>::default();
+    for _ in 0..16 {
+        let (connection, mut calls) =
+            world.team.holders().connect_cache(&hostile, HOME).expect("it connects");
+        connection.set_state(claim_of_all());
+        let clock = world.clock.clone();
+        let waits = waits.clone();
+        std::thread::spawn(move || {
+            let _open = connection;
+            while calls.blocking_recv().is_some_and(|call| !call.ids.is_empty()) {
+                waits.fetch_add(1, Ordering::Relaxed);
+                clock.advance(2_000_000_000);
+            }
+        });
+    }
+    assert!(is_healed(&world));
+    assert_eq!(waits.load(Ordering::Relaxed), 1);
 }

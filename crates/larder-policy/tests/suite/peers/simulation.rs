@@ -102,6 +102,42 @@ fn the_only_source_gets_minutes_for_a_chunk() {
     assert_eq!([32, 128, 1024].map(Duration::from_secs).map(arrives_in), [true, true, false]);
 }
 
+/// Runs a call for 32 chunks that 60 neighbours offer. Only the source `sends` answers. Returns the seconds
+/// until the call ends, and true if it has its chunks.
+fn call_among_silent(sends: Option<SourceId>) -> (u64, bool) {
+    let mut sources = Sources::default();
+    let mut wanted = WantedChunks::new(32);
+    (0..60).for_each(|number| wanted.offer(SourceId(number), &|_| true));
+    let mut now = Tick(0);
+    while let Some(part) = sources.next_part(now, &mut wanted) {
+        assert!(now.since(Tick(0)) < Duration::from_secs(3600), "the call does not end");
+        let end = if Some(part.source) == sends {
+            part.chunks.iter().for_each(|at| sources.arrived(now, &mut wanted, &part, *at));
+            PartEnd::Answered
+        } else if let Some(limit) = part.limit {
+            now = now.after(limit);
+            PartEnd::Abandoned
+        } else {
+            PartEnd::Failed
+        };
+        sources.ended(now, &mut wanted, &part, end);
+    }
+    (now.since(Tick(0)).as_secs(), (0..32).all(|at| !wanted.is_missing(at)))
+}
+
+#[test]
+fn a_call_waits_for_two_silent_neighbours_at_most() {
+    assert_eq!(call_among_silent(Some(SourceId::SERVER)), (2, true));
+}
+
+#[test]
+fn without_the_server_a_call_tries_each_neighbour_and_ends() {
+    for (sends, has_chunks) in [(Some(SourceId(5)), true), (Some(SourceId(59)), true), (None, false)] {
+        let ended = call_among_silent(sends);
+        assert!(ended.0 < 300 && ended.1 == has_chunks, "{sends:?}: {ended:?}");
+    }
+}
+
 /// Runs offices in which a fifth of the peers lie, a twentieth each is silent or slow, half come and go, and
 /// one chunk in 50 is lost. A third have an earlier version, and order the file.
 /// Returns the promises that are broken.
