@@ -162,6 +162,19 @@ test("a download goes on by itself after its connection was cut", async (t) => {
   await shows(guest, "It is in your downloads");
 });
 
+test("a sender reads its file while the browser collects garbage", async () => {
+  const sender = await member();
+  const saver = await member();
+  await saver.goto(await offer(sender, film));
+  const debug = await sender.context().newCDPSession(sender);
+  // Until the page is closed. A file of some gigabytes meets collections without any help.
+  const collect = () => void debug.send("HeapProfiler.collectGarbage").then(collect, () => {});
+  collect();
+  await button(saver, "Save to a project …").click();
+  await button(saver, "Save here").click();
+  await shows(saver, "Saved in “home”");
+});
+
 test("a guest with a phone gets a folder with one tap", async () => {
   const sender = await member();
   // The second and last click, after that on *Rooms*.

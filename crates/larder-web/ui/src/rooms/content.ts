@@ -100,13 +100,15 @@ export function offerFields(
 
 /** Buffers that are not in use. New ones for each piece would pile up until they are collected. */
 const spare: ArrayBuffer[] = [];
+/** Chromium collects the stream of a file in the middle of a read, which then never ends. This holds it. */
+const readers = new Set<ReadableStreamBYOBReader>();
 
 /** Reads a piece of up to 1 MiB. The bytes are valid only until `use` has ended. */
 export async function withBytes<Result>(
   piece: Blob,
   use: (bytes: Uint8Array<ArrayBuffer>) => Result | Promise<Result>,
 ): Promise<Result> {
-  let reader;
+  let reader: ReadableStreamBYOBReader;
   try {
     reader = piece.stream().getReader({ mode: "byob" });
   } catch {
@@ -115,7 +117,10 @@ export async function withBytes<Result>(
   }
   let buffer = spare.pop() ?? new ArrayBuffer(1 << 20);
   for (let filled = 0; filled < piece.size;) {
-    const { value, done } = await reader.read(new Uint8Array(buffer, filled));
+    readers.add(reader);
+    const { value, done } = await reader
+      .read(new Uint8Array(buffer, filled))
+      .finally(() => readers.delete(reader));
     if (done) throw new DOMException("the file has become shorter", "NotReadableError");
     buffer = value.buffer;
     filled += value.length;
