@@ -95,7 +95,7 @@ impl RecordReader {
     /// their payloads. What cannot be read is not intact. With `end_offset`, the records must reach that far,
     /// and later ones do not count.
     pub(crate) fn is_intact(
-        mut self,
+        &mut self,
         end_offset: Option<u32>,
         needs_payload: impl Fn(&Header) -> bool,
     ) -> bool {

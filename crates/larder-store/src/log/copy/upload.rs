@@ -274,7 +274,7 @@ pub(super) fn encoded_head(segments: &Segments, number: u32) -> Result<Option<Ve
 
 /// Returns true if all of segment `number` but its long payloads is intact on the disk.
 fn has_intact_head(segments: &Segments, number: u32) -> Result<bool> {
-    let records = RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
+    let mut records = RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
     Ok(records.is_intact(None, |header| {
         let is_long = header.kind == RecordKind::Chunk && header.stored_len >= LONG_BYTES;
         !is_long && header.kind != RecordKind::Commit

@@ -80,7 +80,7 @@ fn recheck_all_quarantined(log: &Maintenance<'_>, scrubbed: &mut ScrubStats) -> 
 
 /// Returns true if the headers and the META records of segment `number` are intact.
 fn has_intact_head(log: &Maintenance<'_>, number: u32, end: LogPosition) -> Result<bool> {
-    let records = RecordReader::open(log.segments, LogPosition::first_in(number)..end)?;
+    let mut records = RecordReader::open(log.segments, LogPosition::first_in(number)..end)?;
     Ok(records.is_intact(None, |header| header.kind == RecordKind::Meta))
 }
 
