@@ -20,8 +20,6 @@ pub const ROOM_SEAL_BYTES: u64 = larder_core::PieceCipher::ADDED_BYTES as u64;
 pub const ROOM_FILES_MAX: usize = 100_000;
 /// The most folders that the paths of an offer name, as [`room_folder_count`] counts them.
 pub const ROOM_FOLDERS_MAX: usize = 2 * ROOM_FILES_MAX;
-/// The error of a transfer whose sender was away for too long. The same offer lets it go on.
-pub const ROOM_SENDER_LEFT: &str = "the sender has left";
 /// The error of a transfer in which nothing has moved for too long. The same offer lets it go on.
 pub const ROOM_NO_ACTIVITY: &str = "no activity";
 /// A part of the error for a piece that has arrived damaged. It is requested again, or its transfer fails.
@@ -257,6 +255,8 @@ pub struct RoomTransfer {
     pub completed_at: Option<String>,
     /// Why it failed, or was cancelled or rejected.
     pub error: Option<String>,
+    /// True if only a timeout has ended it. It goes on when its sender repeats the offer.
+    pub lapsed: bool,
     /// The participant who is away, and for whom the transfer waits.
     pub waiting_for: Option<String>,
     #[serde(deserialize_with = "words::known")]

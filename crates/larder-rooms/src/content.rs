@@ -5,11 +5,11 @@ use crate::offer::short;
 use crate::participant::must_be_accepted;
 use crate::relay::{Checksums, Slot, StoredContent};
 use crate::room::{Room, no_transfer};
-use crate::transfer::{SaveTask, Transfer};
+use crate::transfer::{SENDER_LEFT, SaveTask, Transfer};
 use crate::{MediaTypes, Participant};
 use bytes::Bytes;
 use larder_core::{Error, Result};
-use larder_messages::{ROOM_PIECE_DAMAGED, ROOM_SENDER_LEFT, RoomAccept, RoomStatus, RoomTransfer};
+use larder_messages::{ROOM_PIECE_DAMAGED, RoomAccept, RoomStatus, RoomTransfer};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ impl Participant {
         let transfer_id = transfer.entry.transfer_id.clone();
         room.update_all();
         if !range.is_empty() && room.transfers[index].relay.position(&wake).is_none() {
-            return Err(Error::conflict(ROOM_SENDER_LEFT));
+            return Err(Error::conflict(SENDER_LEFT));
         }
         let updates = room.transfers[index].updates.subscribe();
         Ok(Content { receiver: self.clone(), transfer_id, range, wake, updates, saves: false })

@@ -312,10 +312,12 @@ impl Participant {
             self.as_sender(&room, transfer_id)?;
         }
         let who = if room.transfers[index].entry.sender_id == self.id { "sender" } else { "receiver" };
-        if who == "receiver" && room.transfers[index].save_task == SaveTask::Running {
-            room.transfers[index].reopen();
+        for transfer in named(&mut room, index) {
+            if transfer.has_lapsed || (who == "receiver" && transfer.save_task == SaveTask::Running) {
+                transfer.reopen();
+            }
+            transfer.cancel(Some(format!("the {who} has cancelled it")));
         }
-        named(&mut room, index).for_each(|t| t.cancel(Some(format!("the {who} has cancelled it"))));
         room.update_all();
         Ok(())
     }

@@ -5,9 +5,7 @@
 use crate::relay::Relay;
 use crate::{Now, StoredContent};
 use larder_core::{Error, Result};
-use larder_messages::{
-    ROOM_NO_ACTIVITY, ROOM_SENDER_LEFT, RoomFile, RoomMessage, RoomStatus, RoomTransfer, time,
-};
+use larder_messages::{ROOM_NO_ACTIVITY, RoomFile, RoomMessage, RoomStatus, RoomTransfer, time};
 use larder_policy::transfer::{TransferInput, fine_percent_of};
 use larder_policy::{FileTransfer, Tick, TransferMeter, TransferSource, TransferState};
 use std::sync::Arc;
@@ -27,6 +25,8 @@ const NO_ACTIVITY: Duration = Duration::from_secs(30);
 pub const SILENCE_MAX: Duration = NO_ACTIVITY.saturating_sub(Duration::from_secs(6));
 /// It fails if it is not accepted, or paused, for this time.
 const EXPIRY: Duration = Duration::from_secs(3600);
+/// The error of a transfer whose sender was away for too long.
+pub(crate) const SENDER_LEFT: &str = "the sender has left";
 
 /// A transfer, or an offer for all.
 pub(crate) struct Transfer {
@@ -85,7 +85,7 @@ pub(crate) enum SaveTask {
 /// What a transfer waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wait {
-    /// A person has to accept or resume it.
+    /// A person has to accept or resume it, or a page has to compare hashes.
     Person,
     /// Bytes should move.
     Bytes,
@@ -193,6 +193,7 @@ impl Transfer {
             progress_percent: if is_whole { 100.0 } else { fine_percent_of(done, file_size).min(99.99) },
             speed_bytes_per_s: speed,
             eta_seconds: (speed > 0).then(|| (file_size - done).div_ceil(speed)),
+            lapsed: self.has_lapsed,
             waiting_for,
             ..self.entry.clone()
         }
@@ -257,6 +258,8 @@ impl Transfer {
             return Err(self.ended());
         }
         self.is_held = is_paused;
+        // The status stays if the receiver's absence has paused it.
+        self.news.get_or_insert(News::Change);
         self.receiver_acted(now);
         self.apply(if is_paused { TransferInput::Pause } else { TransferInput::Resume });
         Ok(())
@@ -293,6 +296,7 @@ impl Transfer {
         let has_lapsed = std::mem::take(&mut self.has_lapsed);
         if has_lapsed || (self.status() == RoomStatus::Completed && !self.entry.verified) {
             self.reset_state();
+            self.news.get_or_insert(News::Change);
         }
     }
 
@@ -362,7 +366,7 @@ impl Transfer {
         if is_there {
             self.sender_left_at = None;
         } else if now.since(*self.sender_left_at.get_or_insert(now)) >= SENDER_GONE {
-            self.lapse(ROOM_SENDER_LEFT);
+            self.lapse(SENDER_LEFT);
         }
     }
 
@@ -386,9 +390,12 @@ impl Transfer {
         // The server closes the connection of a receiver who takes nothing, which pauses the transfer. So a
         // download that is paused in the browser is not lost.
         let is_receivers_turn = self.relay.waits_for_readers(self.entry.pieces());
+        // On the direct path, the last byte counts only after the check, which may take minutes.
+        let awaits_check =
+            self.entry.direct && !self.has_read && self.state.done_bytes() + 1 == self.entry.file_size;
         let wait = if is_over || (self.entry.stays && !self.entry.accepted) {
             Wait::Other
-        } else if !self.entry.accepted || self.status() == RoomStatus::Paused {
+        } else if !self.entry.accepted || self.status() == RoomStatus::Paused || awaits_check {
             Wait::Person
         } else if self.sender_left_at.is_some() || self.receiver_left_at.is_some() || is_receivers_turn {
             Wait::Other

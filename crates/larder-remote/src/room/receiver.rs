@@ -16,8 +16,7 @@ use futures_util::future::maybe_done;
 use http::{Method, StatusCode, header};
 use larder_core::{Error, ErrorKind, Result};
 use larder_messages::{
-    ROOM_NO_ACTIVITY, ROOM_PIECE_MAX_BYTES, ROOM_SENDER_LEFT, RoomAccept, RoomFile, RoomFiles, RoomReport,
-    RoomSource, RoomStatus, RoomTransfer,
+    ROOM_PIECE_MAX_BYTES, RoomAccept, RoomFile, RoomFiles, RoomReport, RoomSource, RoomStatus, RoomTransfer,
 };
 use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
@@ -33,8 +32,6 @@ use tokio::time::{Instant, timeout};
 const ATTEMPTS_MAX: u32 = 3;
 /// Time limit for bringing the receipt to a sender, if the connection was lost at the very end.
 const RECEIPT_WAIT: Duration = Duration::from_secs(60);
-/// How the reasons end for which a server ends a transfer by itself. It can go on after these.
-const TIMEOUTS: [&str; 3] = [ROOM_SENDER_LEFT, ROOM_NO_ACTIVITY, "for an hour"];
 
 /// Receives what is offered in the room into the folder `dir`. Waits for an offer if there is none.
 ///
@@ -444,7 +441,7 @@ impl Receiver<'_> {
 /// `Denied` with the reason.
 fn check_ended(transfer: &RoomTransfer) -> Result<()> {
     let why = transfer.error.as_deref();
-    if !has_failed(transfer) || why.is_some_and(|why| TIMEOUTS.iter().any(|end| why.ends_with(end))) {
+    if !has_failed(transfer) || transfer.lapsed {
         return Ok(());
     }
     let what =

@@ -11,8 +11,7 @@ use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, ProjectNumber, Resu
 use larder_drive::{Drive, is_in_tree};
 use larder_gate::Lane;
 use larder_messages::{
-    ROOM_FILES_MAX, ROOM_NO_ACTIVITY, ROOM_PIECE_MAX_BYTES, ROOM_SENDER_LEFT, RoomFile, RoomOffer,
-    RoomReport, RoomStatus, RoomTransfer,
+    ROOM_FILES_MAX, ROOM_PIECE_MAX_BYTES, RoomFile, RoomOffer, RoomReport, RoomStatus, RoomTransfer,
 };
 use larder_rooms::{Participant, StoredContent};
 use larder_store::catalog::PAGE;
@@ -107,10 +106,9 @@ async fn add_hash(content: Arc<ProjectContent>, sender: &Participant, transfer_i
     let mut hasher = Box::new(blake3::Hasher::new());
     let size_bytes = content.offered.size_bytes();
     for start in (0..size_bytes).step_by(ROOM_PIECE_MAX_BYTES as usize) {
-        let RoomTransfer { status, error, .. } = sender.transfer(transfer_id)?;
+        let RoomTransfer { status, lapsed, .. } = sender.transfer(transfer_id)?;
         // What a timeout has ended goes on when the offer is repeated, and then needs the hash.
-        let has_lapsed = matches!(error.as_deref(), Some(ROOM_SENDER_LEFT | ROOM_NO_ACTIVITY));
-        if matches!(status, RoomStatus::Cancelled | RoomStatus::Rejected) && !has_lapsed {
+        if matches!(status, RoomStatus::Cancelled | RoomStatus::Rejected) && !lapsed {
             return Ok(());
         }
         let offered = content.offered.clone();

@@ -1,10 +1,10 @@
 //! States and timeouts. Comments quote the errors of the plan that older clients follow.
 
-use crate::support::{PIECE, ROOM, Server, file_of, kind, offer_of, take, user};
+use crate::support::{PIECE, Person, ROOM, Server, file_of, kind, offer_of, take, user};
 use futures_util::FutureExt;
 use larder_core::ErrorKind::{Conflict, Exists, Invalid, NotFound, RateLimited};
 use larder_messages::RoomStatus::{Active, Cancelled, Completed, Failed, Paused, Pending, Rejected};
-use larder_messages::{RoomAccept, RoomMessage, RoomOffer, RoomReport};
+use larder_messages::{RoomAccept, RoomMessage, RoomOffer, RoomReport, RoomTransfer};
 use larder_rooms::{RoomLimits, SILENCE_MAX};
 use serde_json::json;
 
@@ -151,6 +151,32 @@ fn the_reader_for_a_project_outlasts_timeouts() {
     assert_eq!(ben.status(&id), Completed);
     drop(content);
     assert!(save().is_none(), "a late repetition succeeds, too");
+}
+
+/// Returns the transfer in the last message that a person has got.
+fn last_news(person: &mut Person) -> RoomTransfer {
+    let Some(RoomMessage::FileShareProgress { transfer }) = person.messages().pop() else {
+        panic!("no news")
+    };
+    transfer
+}
+
+#[test]
+fn a_change_that_keeps_the_status_is_announced() {
+    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
+    let id = ben.accept(&anna.offer(offer_of(5)));
+    server.pass_s(30);
+    assert!(last_news(&mut anna).lapsed);
+    ben.acts.cancel(&id).expect("it can be cancelled");
+    let ended = last_news(&mut anna);
+    assert_eq!((ended.lapsed, ended.error.as_deref()), (false, Some("the receiver has cancelled it")));
+
+    let id = ben.accept(&anna.offer(offer_of(5)));
+    drop(ben.read_from(&id, 0));
+    server.pass_s(5);
+    assert_eq!(last_news(&mut anna).waiting_for, Some(ben.id.clone()));
+    anna.acts.set_paused(&id, true).expect("it can be paused");
+    assert_eq!(last_news(&mut anna).waiting_for, None);
 }
 
 #[test]
@@ -368,7 +394,8 @@ fn reports_drive_a_transfer_on_the_direct_path() {
     for bytes in 1..=1000 {
         let report = RoomReport { bytes_transferred: Some(bytes), ..RoomReport::default() };
         ben.acts.report(&id, &report).expect("it is taken");
-        server.pass_ms(50);
+        // Before the last byte, the page compares hashes.
+        server.pass_ms(if bytes == 999 { 600_000 } else { 50 });
     }
     assert!((190..=205).contains(&anna.messages().len()), "four a second");
     assert_eq!(anna.status(&id), Completed);

@@ -6,7 +6,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, afterEach, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, logIn, routeFirst } from "./browser.mjs";
 import { until } from "./device.mjs";
 import { addAnna, startBrowserAt, startNetwork } from "./network.mjs";
 import { writeRandom } from "./random.mjs";
@@ -152,6 +152,35 @@ test("the relay goes on where a channel breaks", async (t) => {
   for (const page of [anna, ben]) await shows(page, relayed);
   [anna, ben].forEach(assertNoFaults);
 });
+
+test("a part outlasts a relay that refuses, and a receipt that gets lost", async () => {
+  const { anna, ben } = await meet(note);
+  const refuse = (route) => route.fulfill({ status: 429, json: {} });
+  // Without a channel, each round takes a second.
+  await ben.evaluate(() => (RTCPeerConnection.prototype.setLocalDescription = () => Promise.reject(0)));
+  await routeFirst(ben, "**/content", refuse, 7);
+  await assertArrives(ben, "Download", note);
+  await ben.reload();
+  await offer(anna, clip.path);
+  await routeFirst(ben, "**/progress", refuse);
+  await assertArrives(ben, "Download", clip);
+  await anna.getByText("Has arrived").nth(1).waitFor();
+});
+
+if (process.env.LONG)
+  test("a paused part outlasts a sender who is away for minutes", async () => {
+    const { anna, ben, moved } = await meet(clip);
+    await receiveSome(ben, clip, { pauses: true });
+    await ben.evaluate("goOn()");
+    await anna.route("**/join", (route) => route.abort());
+    await anna.evaluate(() => dispatchEvent(new Event("offline")));
+    await shows(ben, "the sender has left");
+    await shows(ben, "Waiting for anna");
+    const [download] = await Promise.all([ben.waitForEvent("download"), anna.unroute("**/join")]);
+    await assertIs(download, clip);
+    await shows(anna, "Has arrived");
+    assert.ok(moved("ben") < 1.4, `Ben got ${moved("ben")}`);
+  });
 
 /** Runs in a page. Does what a server could, except to the transfer `spared`. A browser would not mind it. */
 function changeDescriptions(spared) {

@@ -146,6 +146,20 @@ test("a download waits for a sender whose lid is closed", async (t) => {
   await shows(sender, "Has arrived");
 });
 
+if (process.env.LONG)
+  test("a save into a project goes on after it has stalled", async () => {
+    const [sender, saver] = [await member(), await member()];
+    const release = await holdFrom(sender, 0.4 * filmBytes);
+    await saver.goto(await offer(sender, film));
+    await button(saver, "Save to a project …").click();
+    await button(saver, "Save here").click();
+    await sender.waitForRequest((one) => one.url().endsWith("/offer") && one.postDataJSON().filename, {
+      timeout: 120_000,
+    });
+    release();
+    await shows(saver, "Saved in “home”");
+  });
+
 test("a download goes on by itself after its connection was cut", async (t) => {
   const { url, cut } = await startLine(t);
   const sender = await member(anna, url);
@@ -380,7 +394,7 @@ test("an offer to one participant comes back after a restart of the server", asy
   assert.equal(await readFile(await (await receive(guest)).path(), "utf8"), "hello");
 });
 
-test("a hash that got lost follows when the connection is back", async () => {
+test("a hash that got lost is sent again", async () => {
   const sender = await member();
   await button(sender, "Open an empty room").click();
   await shows(sender, "Nothing is offered yet");
@@ -395,7 +409,6 @@ test("a hash that got lost follows when the connection is back", async () => {
   await Promise.all([lost, shows(sender, "Checking …")]);
   await button(saver, "Cancel").waitFor();
   await sender.unroute("**/offer");
-  await sender.evaluate(() => dispatchEvent(new Event("offline")));
   await shows(saver, "Saved in “home”");
 });
 

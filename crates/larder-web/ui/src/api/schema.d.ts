@@ -4766,6 +4766,11 @@ export interface components {
             filename: string;
             /** @default null */
             hash_signature: string | null;
+            /**
+             * @description True if only a timeout has ended it. It goes on when its sender repeats the offer.
+             * @default false
+             */
+            lapsed: boolean;
             /** @default null */
             mime_type: string | null;
             /**

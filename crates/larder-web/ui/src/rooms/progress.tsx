@@ -12,7 +12,7 @@ import { words } from "../words";
 import { isArriving } from "./direct/receiver";
 import type { Transfer } from "./messages";
 import { download, placeOf } from "./receiving";
-import { callRoom, hasLapsed, isOver, participant, room } from "./room";
+import { callRoom, isOver, participant, room } from "./room";
 
 const texts = words({
   en: {
@@ -83,8 +83,9 @@ export function Progress(props: { transfer: Transfer }) {
     isReceiver() && !isOver(own()) && own().waiting_for === own().receiver_id && !isArriving(own());
   const isChecked = () => (!own().verifies || own().verified) && !isArriving(own());
   const isDone = () => own().status === "completed" && isChecked();
-  /** The server's save into a project outlasts a timeout, and the last byte. */
-  const isSaving = () => place() && (hasLapsed(own()) || (own().status === "completed" && !own().verified));
+  /** A save into a project, and a part in this browser, outlast a timeout. */
+  const isKept = () => own().lapsed && (place() || isArriving(own()));
+  const isSaving = () => place() && own().status === "completed" && !own().verified;
   const isPaused = () => own().status === "paused" && own().waiting_for !== own().receiver_id;
   const isMoving = () => own().status === "active" && own().speed_bytes_per_s > 0;
 
@@ -93,7 +94,7 @@ export function Progress(props: { transfer: Transfer }) {
     if (status === "completed" && !isChecked()) return texts().checking;
     if (status === "completed" && !isReceiver()) return texts().sent;
     if (status === "completed") return place() ? texts().saved(visible(place()!.name)) : texts().received;
-    if (isSaving()) return texts().waiting(nameOf(own().sender_id));
+    if (isKept() && status === "cancelled") return texts().waiting(nameOf(own().sender_id));
     if (status === "failed" || status === "cancelled" || status === "rejected") return texts()[status];
     if (isStopped()) return texts().stopped;
     if (isPaused()) return texts().paused;
@@ -139,7 +140,7 @@ export function Progress(props: { transfer: Transfer }) {
             <Icon name={isPaused() ? "play" : "pause"} />
           </button>
         </Show>
-        <Show when={!isOver(own()) || isSaving()}>
+        <Show when={!isOver(own()) || isKept() || isSaving()}>
           <button class="btn icon" aria-label={texts().cancel} onClick={() => change("DELETE")}>
             <Icon name="close" />
           </button>

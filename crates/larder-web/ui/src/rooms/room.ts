@@ -6,6 +6,7 @@ import { createStore, reconcile } from "solid-js/store";
 import { base } from "../address";
 import { Problem, call } from "../api/call";
 import { me } from "../session/session";
+import { patiently } from "../uploads/patience";
 import { keysOf, newCode, type Code, type Keys } from "./keys";
 import type { Message, Participant, Transfer } from "./messages";
 
@@ -52,18 +53,17 @@ export function callRoom<Answer>(method: string, steps: string[], body?: object)
   return call(method, ofRoom(room()!, "file-transfer", ...steps), { body, headers, isLogIn: true });
 }
 
+/** Posts what the other end waits for, and again as long as the server is away or busy. */
+export function postPatiently(steps: string[], body: object): Promise<void> {
+  return patiently(() => callRoom("POST", steps, body));
+}
+
 export function participant(id?: string | null): Participant | undefined {
   return state.participants.find((one) => one.participant_id === id);
 }
 
 export function isOver(transfer: Transfer): boolean {
   return !["pending", "active", "paused"].includes(transfer.status);
-}
-
-/** Returns true if only a timeout has ended a transfer: it goes on when its sender is back. */
-export function hasLapsed(transfer?: Transfer): boolean {
-  // Source: `larder-messages/src/rooms.rs`.
-  return ["the sender has left", "no activity"].includes(transfer?.error ?? "");
 }
 
 /** Returns true if this tab has opened the room. */

@@ -12,7 +12,18 @@ import { contentOf, offerFields, withBytes, type Content } from "./content";
 import { mayGoDirect } from "./direct/ways";
 import type { PieceRequest, Transfer } from "./messages";
 import { hasParcel } from "./parcel";
-import { callRoom, connection, isOver, ofRoom, onMessage, openRoom, participant, room, state } from "./room";
+import {
+  callRoom,
+  connection,
+  isOver,
+  ofRoom,
+  onMessage,
+  openRoom,
+  participant,
+  postPatiently,
+  room,
+  state,
+} from "./room";
 
 const chunkBytes = 64 << 10;
 const hashStepBytes = 1 << 20;
@@ -20,6 +31,8 @@ const hashStepBytes = 1 << 20;
 const requestsMax = 4;
 const attemptsMax = 5;
 const retryAfter = 500;
+/** Source: `ROOM_NO_ACTIVITY` of the server. */
+const noActivity = "no activity";
 
 const texts = words({
   en: {
@@ -165,7 +178,7 @@ function offerAgain() {
     const receiver = offer.body.receiver_id;
     if (!offer.isStale || (receiver && !participant(receiver))) continue;
     offer.isStale = false;
-    attempt(() => callRoom("POST", ["offer"], offer.body));
+    attempt(() => postPatiently(["offer"], offer.body));
   }
 }
 
@@ -174,6 +187,10 @@ function follow(transfer: Transfer) {
   const offer = offers()[id];
   if (!offer) return;
   offer.isOver = state.transfers.every((one) => one.offer_id !== id || (isOver(one) && !awaitsHash(one)));
+  // What has stalled goes on. A download that has never begun stays cancelled, and can be accepted again.
+  const hasBegun = transfer.bytes_transferred > 0 || transfer.verifies;
+  if (transfer.lapsed && transfer.error === noActivity && hasBegun)
+    attempt(() => postPatiently(["offer"], offer.body));
   if (awaitsHash(transfer) && offer.content && !offer.isHashed) {
     offer.isHashed = true;
     void sendHash(id, offer, offer.content);
@@ -199,9 +216,9 @@ async function sendHash(id: string, offer: Offer, content: Content) {
   }
   const file_hash = hash.digits();
   const added = { transfer_id: id, file_hash, hash_signature: room()?.sign(["hash", id, file_hash]) };
-  // If this gets lost, it is sent with the offer.
+  // A server that was started again gets it with the offer.
   offer.body = { ...offer.body, ...added };
-  if (offered(id)) await callRoom("POST", ["offer"], added).catch(() => {});
+  if (offered(id)) await postPatiently(["offer"], added).catch(() => {});
 }
 
 function giveUp(id: string, content: Content) {
@@ -212,7 +229,7 @@ function giveUp(id: string, content: Content) {
 }
 
 function fail(transferId: string, error: string) {
-  callRoom("POST", [transferId, "progress"], { error }).catch(() => {});
+  postPatiently([transferId, "progress"], { error }).catch(() => {});
 }
 
 /** Returns true if the receiver knows the code. Clients that do not sign at all are not served. */

@@ -10,17 +10,7 @@ import { report, reportProblem } from "../../parts/messages";
 import { words } from "../../words";
 import type { Transfer } from "../messages";
 import { download } from "../receiving";
-import {
-  callRoom,
-  connection,
-  hasLapsed,
-  isOver,
-  onMessage,
-  participant,
-  room,
-  sendMessage,
-  state,
-} from "../room";
+import { connection, isOver, onMessage, participant, postPatiently, room, sendMessage, state } from "../room";
 import { stayAwake } from "../sending";
 import { readChannel } from "./channel";
 import { begin, isBegun, partOf, remove, save, startWorker } from "./parts";
@@ -28,12 +18,9 @@ import { mayGoDirect, noteWay, onDescription, sendDescription } from "./ways";
 
 /** Each message to the worker leaves 3 KB for the collector, which comes only after 100 MB. */
 const batchBytes = 1 << 20;
-const reportEvery = 250;
 const retryAfter = 1000;
 /** The time for the next bytes of the relay, in milliseconds. */
 const relayPatience = 30_000;
-/** How often in a row both sources may bring nothing. */
-const missesMax = 5;
 /** How often a file is fetched whose hash is wrong. */
 const fetchesMax = 2;
 
@@ -42,14 +29,12 @@ const texts = words({
     full: (name: string) => `The browser’s own storage is full. “${name}” comes as an ordinary download.`,
     damaged: (name: string) => `“${name}” differs from what was sent, and was not saved. Ask for it again.`,
     unchecked: (name: string) => `“${name}” was saved without a check: its sender has left too early.`,
-    silent: (name: string) => `The rest of “${name}” does not arrive. Ask for it again.`,
   },
   de: {
     full: (name) => `Der eigene Speicher des Browsers ist voll. „${name}“ kommt als gewöhnlicher Download.`,
     damaged: (name) =>
       `„${name}“ weicht vom Gesendeten ab und wurde nicht gespeichert. Bitte noch einmal darum.`,
     unchecked: (name) => `„${name}“ wurde ungeprüft gespeichert: Die andere Seite ist zu früh gegangen.`,
-    silent: (name) => `Der Rest von „${name}“ kommt nicht an. Bitte noch einmal darum.`,
   },
 });
 
@@ -88,16 +73,12 @@ class Arrival {
   private room = room()!;
   private worker = startWorker();
   private position = 0;
-  /** True if a report is due: the server cannot see the bytes of a channel. */
-  private hasNews = false;
-  private isChecking = false;
 
   /** `offer` keeps the name and the size that the user has accepted. */
   constructor(private offer: Transfer) {}
 
   async run() {
     const { offer_id: id, filename } = this.offer;
-    const timer = setInterval(() => this.reportProgress(), reportEvery);
     const close = () => this.worker.run("close").catch(() => {});
     try {
       if (!(await this.open())) return;
@@ -109,14 +90,13 @@ class Arrival {
         return this.reportEnd({ bytes_transferred: this.position, verified: true, signature });
       }
       await close();
-      // Who has only left the room can come back, and so can a sender whose machine sleeps.
-      if (room() === this.room && !hasLapsed(this.transfer)) await remove(id);
+      // Who has only left the room can come back.
+      if (room() === this.room) await remove(id);
     } catch (error) {
       await close();
       await remove(id);
       this.fail(error as Error);
     } finally {
-      clearInterval(timer);
       this.worker.stop();
     }
   }
@@ -127,16 +107,16 @@ class Arrival {
     return own.find((one) => !isOver(one)) ?? own.at(-1);
   }
 
-  /** The relay completes a transfer before this page has stored the last bytes. */
+  /** The relay completes a transfer before this page has stored the last bytes. A lapsed one may go on. */
   private get isGivenUp(): boolean {
     const { transfer } = this;
     if (room() !== this.room || connection() === "ended") return true;
-    return transfer !== undefined && isOver(transfer) && transfer.status !== "completed";
+    return transfer !== undefined && isOver(transfer) && transfer.status !== "completed" && !transfer.lapsed;
   }
 
   private get mayMove(): boolean {
     const { transfer } = this;
-    if (!transfer || this.isGivenUp) return false;
+    if (!transfer || transfer.lapsed || this.isGivenUp) return false;
     return transfer.waiting_for ? transfer.waiting_for === this.room.self : transfer.status !== "paused";
   }
 
@@ -159,13 +139,12 @@ class Arrival {
     for (let fetches = 1; ; fetches++) {
       await this.fetchRest();
       if (this.isGivenUp) return false;
-      this.isChecking = true;
+      this.reportProgress();
       const hash = await this.worker.run("finish");
       // If the sender has left without a hash, this is as good as an ordinary download.
       const hasLeft = () =>
         this.transfer?.status === "completed" && !participant(this.offer.sender_id)?.online;
       await until(() => this.isGivenUp || Boolean(this.transfer?.file_hash) || hasLeft());
-      this.isChecking = false;
       if (this.isGivenUp) return false;
       const { file_hash, hash_signature, status } = this.transfer!;
       if (!file_hash || hash_signature === this.room.sign(["hash", this.offer.offer_id, hash])) return true;
@@ -177,10 +156,8 @@ class Arrival {
 
   /** Each round begins with the channel: after a pause, or when the sender is back, it may open again. */
   private async fetchRest() {
-    const { file_size: size, filename } = this.offer;
-    for (let misses = 0; this.position < size;) {
-      if (misses === missesMax) throw new Error(texts().silent(filename));
-      if (misses > 0) await delay(retryAfter);
+    const size = this.offer.file_size;
+    while (this.position < size) {
       await until(() => this.isGivenUp || (this.mayMove && connection() === "open"));
       if (this.isGivenUp) return;
       const [transfer, before, round] = [this.transfer!, this.position, new AbortController()];
@@ -195,8 +172,7 @@ class Arrival {
           await this.store(transfer, "channel", readChannel(this.position, size, exchange, signal));
         if (this.position < size)
           await this.store(transfer, "relay", readRelay(transfer, this.position, round));
-        const wasStopped = signal.reason?.name === "AbortError";
-        misses = this.position > before || wasStopped ? 0 : misses + 1;
+        if (this.position === before) await delay(retryAfter);
       } finally {
         round.abort();
       }
@@ -214,17 +190,18 @@ class Arrival {
       end += bytes.length;
       if (end > this.offer.file_size) throw new Error(texts().damaged(this.offer.filename));
       noteWay(transfer_id, way);
-      this.hasNews = way === "channel";
       batch.push(bytes);
-      if (end - this.position >= batchBytes) this.position = await this.worker.run("append", batch.splice(0));
+      if (end - this.position < batchBytes) continue;
+      this.position = await this.worker.run("append", batch.splice(0));
+      // The server cannot see the bytes of a channel.
+      if (way === "channel") this.reportProgress();
     }
     this.position = await this.worker.run("append", batch);
   }
 
   private reportProgress() {
     const { transfer } = this;
-    if (!transfer || isOver(transfer) || !(this.hasNews || this.isChecking)) return;
-    this.hasNews = false;
+    if (!transfer || isOver(transfer)) return;
     // The last byte completes the transfer, so it counts only after the check.
     const bytes_transferred = Math.min(this.position, this.offer.file_size - 1);
     sendMessage({ type: "FILE_SHARE_PROGRESS", transfer_id: transfer.transfer_id, bytes_transferred });
@@ -242,17 +219,17 @@ class Arrival {
     download(transfer);
   }
 
-  /** Reports how it has ended, as soon as there is a connection. */
+  /** Reports how it has ended, as soon as the server can take that. */
   private reportEnd(end: object) {
-    void until(() => this.isGivenUp || (connection() === "open" && Boolean(this.transfer)))
-      .then(() => this.isGivenUp || callRoom("POST", [this.transfer!.transfer_id, "progress"], end))
+    void until(() => this.isGivenUp || (connection() === "open" && this.transfer?.lapsed === false))
+      .then<unknown>(() => this.isGivenUp || postPatiently([this.transfer!.transfer_id, "progress"], end))
       .catch(() => {});
   }
 }
 
 /** Yields the content from `position` on. Ends early if the connection breaks, or is silent for too long. */
 async function* readRelay(transfer: Transfer, position: number, round: AbortController) {
-  const watch = () => setTimeout(() => round.abort(new Error("silent")), relayPatience);
+  const watch = () => setTimeout(() => round.abort(), relayPatience);
   let timer = watch();
   try {
     const headers = { Range: `bytes=${position}-` };
@@ -294,14 +271,13 @@ const delay = (milliseconds: number) => new Promise((resolve) => setTimeout(reso
 onDescription("sender_id", (transfer, sdp) => arrivals().get(transfer.offer_id)?.answered(sdp));
 
 createRoot(() => {
-  const isAtWork = createMemo(() => arrivals().size > 0);
+  const isAtWork = createMemo(() => state.transfers.some((one) => isArriving(one) && !one.lapsed));
   createEffect(() => isAtWork() && stayAwake());
 });
 
-// After a reload or a timeout, the parts say what was on its way.
+// After a reload, the parts say what was on its way.
 onMessage((message) => {
-  const isAwaited = "transfer" in message && message.transfer.waiting_for === room()?.self;
-  if (message.type !== "ROOM_STATE" && !isAwaited) return;
+  if (message.type !== "ROOM_STATE") return;
   for (const transfer of state.transfers.filter(isReceived))
     void isBegun(transfer.offer_id).then((is) => is && isReceived(transfer) && receive(transfer));
 });
