@@ -25,7 +25,7 @@ export async function startBrowser() {
   const browser = await chromium.launch({
     executablePath: chromiumProgram,
     // A name that is not of this machine: over plain HTTP, browsers leave out features and headers there.
-    args: ["--host-resolver-rules=MAP drive.test 127.0.0.1"],
+    args: ["--host-resolver-rules=MAP drive.test 127.0.0.1, MAP box 127.0.0.1"],
   });
   return {
     close: () => browser.close(),

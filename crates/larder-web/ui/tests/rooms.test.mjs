@@ -208,6 +208,12 @@ test("a guest with a phone gets a folder with one tap", async () => {
   [sender, phone].forEach(assertNoFaults);
 });
 
+test("a sender is warned of an address that a phone may not know", async () => {
+  const sender = await member(anna, server.url.replace("127.0.0.1", "box"));
+  await offer(sender, note);
+  await shows(sender, "Phones may not know the name “box”");
+});
+
 test("a code is typed from the log-in page, and keys are enough", async () => {
   const sender = await member();
   const [number, words] = (await offer(sender, note)).split("/").at(-1).split("#");

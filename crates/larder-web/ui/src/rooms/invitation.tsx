@@ -28,6 +28,8 @@ const texts = words({
     copied: "Copied",
     share: "Share …",
     local: "This address means this computer. Others need the one that “larder up --listen 0.0.0.0” prints.",
+    bare: (host: string) =>
+      `Phones may not know the name “${host}”. Open Larder by its IP address to send to one.`,
     here: "Who is here",
     you: "you",
     guest: "guest",
@@ -47,6 +49,8 @@ const texts = words({
     share: "Teilen …",
     local:
       "Diese Adresse meint diesen Computer. Andere brauchen die, die „larder up --listen 0.0.0.0“ nennt.",
+    bare: (host) =>
+      `Telefone kennen den Namen „${host}“ oft nicht. Öffne Larder dafür über seine IP-Adresse.`,
     here: "Wer da ist",
     you: "du",
     guest: "Gast",
@@ -60,6 +64,8 @@ const texts = words({
 
 export function Invitation() {
   const page = `${server()?.public_url ?? location.origin + base}/rooms`;
+  const { hostname } = new URL(page);
+  const isBareName = !/[.:]/.test(hostname);
   const code = () => room()!.code;
   const link = () => `${page}/${code().room}#${code().words.join("-")}`;
   return (
@@ -80,6 +86,9 @@ export function Invitation() {
             )}
           </For>
         </p>
+        <Show when={isThisMachine(page) || isBareName}>
+          <p class="warn small">{isThisMachine(page) ? texts().local : texts().bare(hostname)}</p>
+        </Show>
         <QrCode text={link()} label={texts().qr} />
         <p class="dim small">{texts().how(page)}</p>
         <div class="row wrap">
@@ -92,9 +101,6 @@ export function Invitation() {
           </Show>
         </div>
         <p class="small dim whole">{link()}</p>
-        <Show when={isThisMachine(page)}>
-          <p class="warn small">{texts().local}</p>
-        </Show>
       </div>
     </details>
   );

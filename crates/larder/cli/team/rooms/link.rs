@@ -112,7 +112,7 @@ impl RoomServer {
 /// Returns a note about a `link` whose certificate no browser knows.
 pub(super) fn note_on_certificate(link: &str) -> Option<&'static str> {
     link.contains(CERTIFICATE)
-        .then_some("a browser first warns of this server's certificate: choose Advanced")
+        .then_some("a browser first warns of this server's certificate: choose Advanced, then Proceed")
 }
 
 /// Returns the fingerprint of the certificate at `url`, if this machine does not trust it.

@@ -148,7 +148,10 @@ impl SendArgs {
     /// Explains why a path was taken for one of a project that does not exist.
     fn missing(&self, error: Error) -> Error {
         match error.kind() {
-            ErrorKind::NotFound => error.about(format!("{} is not on this machine", self.paths[0].display())),
+            ErrorKind::NotFound => {
+                let what = format!("{} is not on this machine, nor in a project", self.paths[0].display());
+                Error::not_found(what).advise("check the name, and the folder that you are in")
+            }
             _ => error,
         }
     }
