@@ -152,7 +152,7 @@ impl Socket {
         Self { stream, heartbeat, beat_at: Instant::now() + heartbeat, silent_beats: 0, ended }
     }
 
-    /// Sends heartbeats so often that a silent client counts as gone after this time at the latest.
+    /// Ends the session after at most `silence_max` of silence. Shortens the heartbeat interval for that.
     pub fn limit_silence(&mut self, silence_max: Duration) {
         self.heartbeat = self.heartbeat.min(silence_max / SILENT_BEATS);
         self.beat_at = Instant::now() + self.heartbeat;

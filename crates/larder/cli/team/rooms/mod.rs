@@ -163,7 +163,7 @@ impl Visit<'_> {
     }
 }
 
-/// Returns an error to which the names and reasons of others add no lines.
+/// Escapes line breaks in an error. It may contain text from other participants.
 fn in_one_line(error: Error) -> Error {
     let what = error.to_string();
     if !what.contains('\n') {
