@@ -4,16 +4,6 @@
 
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
-use tikv_jemallocator::Jemalloc;
-
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
-
-/// Returns the memory of a burst of requests to the system within 5 s, by a thread of its own. Source:
-/// jemalloc(3), "TUNING".
-// SAFETY: jemalloc reads this name as a pointer to a C string, which this is.
-#[unsafe(export_name = "_rjem_malloc_conf")]
-static ALLOCATOR_SETTINGS: &[u8; 60] = b"background_thread:true,dirty_decay_ms:5000,muzzy_decay_ms:0\0";
 
 /// Sets up the process. Must run before anything else.
 pub fn begin() {
