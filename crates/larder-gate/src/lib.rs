@@ -7,12 +7,15 @@
 //! [`larder_core::stop`]. A [`MemoryBudget`] limits the bytes that the bodies of requests hold, and an
 //! [`Intake`] writes a body in jobs while it arrives. [`Coding`] compresses answers.
 //!
+//! [`client`] is the HTTP client for all outbound requests.
+//!
 //! See `docs/design/http.md` and `docs/decisions/0080-users-share-threads-and-memory-fairly.md`.
 
 #![warn(unreachable_pub)]
 
 mod account_check;
 mod budget;
+pub mod client;
 mod coding;
 mod finish_turn;
 mod intake;

@@ -12,7 +12,6 @@
 //! - `lease_gate` holds back answers of a server that may no longer own its drive.
 //! - `shares` serves share links to people without an account, and `nextcloud` the clients of Nextcloud.
 //! - `auth` finds the user or device that sent a request, and `openid` logs people in with a provider.
-//!   `web_client` asks that, and the authority that signs the certificate of the server.
 //! - `counts` counts requests, connections and bytes, and `bandwidth` limits their rate, also for mounts.
 //!   `system` has what the operating system gives.
 //!
@@ -46,4 +45,3 @@ pub mod shares;
 mod stream;
 pub mod system;
 pub mod tls;
-mod web_client;

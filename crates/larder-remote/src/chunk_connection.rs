@@ -7,7 +7,6 @@
 //! See `docs/decisions/0131-chunks-have-connections-of-their-own.md`.
 
 use crate::connection::ApiClient;
-use crate::connector::CONNECT;
 use crate::peer::{PROBLEM, is_of};
 use crate::rate_limits::{Flow, ResponsePacer};
 use crate::response::{Body, read_head};
@@ -15,17 +14,14 @@ use crate::response_timeout::ResponseTimeout;
 use bytes::Bytes;
 use http::response::Parts;
 use http::{HeaderValue, StatusCode, Uri, Version, header};
-use hyper_rustls::MaybeHttpsStream;
-use hyper_util::rt::TokioIo;
 use larder_core::{ChunkId, Error, NodeId, Result, Sealer};
+use larder_gate::client::{CONNECT_TIMEOUT, Stream};
 use larder_protocol::{ABSENT_CHUNK, CHUNK_MAX_BYTES, Cancel, ChunkCallback};
 use parking_lot::Mutex;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
-use tower_service::Service;
 
 /// The most connections that are kept for the next call: as many as a device uses at the same time.
 const IDLE_MAX: usize = 8;
@@ -43,7 +39,7 @@ const TEXT_MAX_BYTES: usize = 64 << 10;
 /// The media type of ids and chunks.
 const BINARY: &str = "application/octet-stream";
 
-type Socket = BufReader<TokioIo<MaybeHttpsStream<TokioIo<TcpStream>>>>;
+type Socket = BufReader<Box<dyn Stream>>;
 
 /// Chunks of one file to fetch.
 #[derive(Clone, Copy)]
@@ -252,15 +248,11 @@ impl ApiClient {
 
     /// Opens a connection.
     async fn open(&self, uri: &Uri) -> Result<Socket> {
-        let mut connector = self.connector.clone();
-        let open = async {
-            std::future::poll_fn(|context| connector.poll_ready(context)).await?;
-            connector.call(uri.clone()).await
-        };
-        let wait = CONNECT.min(self.patience.answer_wait);
+        let open = self.http.connect(uri.clone());
+        let wait = CONNECT_TIMEOUT.min(self.patience.answer_wait);
         let stream = tokio::time::timeout(wait, open).await.map_err(|_| self.peer.timed_out())?;
         let stream = stream.map_err(|e| self.peer.unreachable(e))?;
-        Ok(BufReader::with_capacity(BUFFER_BYTES, TokioIo::new(stream)))
+        Ok(BufReader::with_capacity(BUFFER_BYTES, stream))
     }
 }
 

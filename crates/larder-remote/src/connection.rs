@@ -2,25 +2,23 @@
 //!
 //! Asynchronous inside, so that requests can be cancelled; callers block.
 
-use crate::connector::{CONNECT, Pool, connector, new_pool};
 use crate::peer::{Credentials, PROBLEM, Peer, TokenSource, is_of};
 use crate::rate_limits::{Flow, PacedBody, RateLimiter, ResponsePacer, Unlimited};
 use crate::response_timeout::{RESPONSE_TIMEOUT, ResponseLimits, ResponseTimeout};
-use crate::tls::{TrustAnchor, TrustSource, Verifier};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderName, Method, Request, StatusCode, header};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::connect::HttpConnector;
 use larder_core::{Error, Result};
+use larder_gate::client::{
+    BodyError, CONNECT_TIMEOUT, ClientOptions, HttpClient, RequestBody, ResponseBody, TrustAnchor,
+    TrustSource, Verifier,
+};
 use larder_policy::NetworkMode;
-use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -30,12 +28,19 @@ const JSON_MAX_BYTES: usize = 64 << 20;
 pub(crate) const JSON: &str = "application/json";
 /// The content coding that a server may use for long listings. Source: RFC 8878.
 const ZSTD: &str = "zstd";
+/// How connections to a server or a peer are used.
+const OPTIONS: ClientOptions = ClientOptions {
+    idle_timeout: Duration::from_secs(60),
+    idle_max: usize::MAX,
+    // Up to twice this much is read ahead of the rate limit. With hyper's default of 400 KiB, a call limited
+    // to 8 KiB/s read nothing for 50 s, and a server drops such a client after 30 s.
+    buffer_bytes: 32 << 10,
+    quick_ack: false,
+};
 
 /// A client of one server, with a pool of reusable connections.
 pub struct ApiClient {
-    pool: RwLock<Pool>,
-    /// Opens connections that do not belong to the pool.
-    pub(crate) connector: HttpsConnector<HttpConnector>,
+    pub(crate) http: HttpClient,
     verifier: Arc<Verifier>,
     pub(crate) peer: Peer,
     runtime: Handle,
@@ -73,7 +78,7 @@ pub(crate) struct ApiRequest<'a> {
 
 /// A response whose header has arrived.
 pub(crate) struct ResponseHead {
-    pub(crate) answer: http::Response<Incoming>,
+    pub(crate) answer: http::Response<ResponseBody>,
     paid: ResponsePacer,
     /// The credentials of the request.
     authorization: String,
@@ -81,7 +86,7 @@ pub(crate) struct ResponseHead {
 
 /// A response whose body is read piece by piece.
 pub(crate) struct ResponseStream {
-    body: Incoming,
+    body: ResponseBody,
     paid: ResponsePacer,
     timeout: ResponseTimeout,
     /// True if the body is compressed with Zstandard.
@@ -95,14 +100,13 @@ impl ApiClient {
     /// `Invalid` for invalid certificates; errors from starting a thread.
     pub fn new(server: &str, credentials: &Credentials<'_>, trusted: Vec<TrustAnchor>) -> Result<Self> {
         let verifier = Verifier::new(trusted)?;
-        let connector = connector(verifier.clone())?;
+        let http = HttpClient::new(verifier.clone(), OPTIONS)?;
         let ended = watch::Sender::new(false);
         let over = watch::Sender::new(false);
         let (runtime, thread) = spawn_runtime(over.subscribe())?;
         let thread = Some((over, thread));
         Ok(Self {
-            pool: RwLock::new(new_pool(connector.clone())),
-            connector,
+            http,
             verifier,
             peer: Peer::new(server, credentials),
             runtime,
@@ -122,10 +126,9 @@ impl ApiClient {
     /// `Invalid` for an invalid certificate.
     pub(crate) fn beside(&self, server: &str, trusted: TrustAnchor, pass: &str) -> Result<Self> {
         let verifier = Verifier::new(vec![trusted])?;
-        let connector = connector(verifier.clone())?;
+        let http = HttpClient::new(verifier.clone(), OPTIONS)?;
         Ok(Self {
-            pool: RwLock::new(new_pool(connector.clone())),
-            connector,
+            http,
             verifier,
             peer: Peer::new(server, &Credentials::Token(pass)),
             runtime: self.runtime.clone(),
@@ -263,8 +266,7 @@ impl ApiClient {
     /// another one: the network has probably lost them all, and each would delay a call, even if the server
     /// is back.
     pub(crate) fn drop_idle(&self) {
-        let new = new_pool(self.connector.clone());
-        let _lost = std::mem::replace(&mut *self.pool.write(), new);
+        self.http.drop_idle();
     }
 
     /// Sends a request of media type `kind`, its only header field, and expects the same type in response, or
@@ -287,12 +289,11 @@ impl ApiClient {
         let request = Request::builder().method(method).uri(self.peer.url(path));
         let request = self.peer.identify(request, &authorization);
         let request = fields.iter().fold(request, |request, (name, value)| request.header(name, *value));
-        let request = request.body(body).map_err(|e| self.peer.invalid_address(e))?;
-        let answer = self.pool.read().request(request);
-        let mut answer = std::pin::pin!(answer);
+        let request = request.body(RequestBody::new(body)).map_err(|e| self.peer.invalid_address(e))?;
+        let mut answer = self.http.send(request);
         let mut seen = 0;
         let answer = loop {
-            match tokio::time::timeout(CONNECT + RESPONSE_TIMEOUT, &mut answer).await {
+            match tokio::time::timeout(CONNECT_TIMEOUT + RESPONSE_TIMEOUT, &mut answer).await {
                 Ok(answer) => break answer.map_err(|e| self.peer.unreachable(e))?,
                 Err(_) if sending.goes_on(&mut seen) => {}
                 Err(_) => {
@@ -328,11 +329,9 @@ impl ApiClient {
 
     /// Returns the whole body of a short response.
     pub(crate) async fn collect(&self, mut answer: ResponseStream) -> Result<Bytes> {
+        answer.body.set_limit(JSON_MAX_BYTES as u64);
         let mut all = BytesMut::new();
         while let Some(piece) = self.piece(&mut answer).await? {
-            if all.len() + piece.len() > JSON_MAX_BYTES {
-                return Err(self.too_long());
-            }
             all.extend_from_slice(&piece);
         }
         if !answer.is_packed {
@@ -350,20 +349,17 @@ impl ApiClient {
     /// Returns the next bytes, which must arrive within [`RESPONSE_TIMEOUT`], once the rate limit admits
     /// them.
     pub(crate) async fn piece(&self, answer: &mut ResponseStream) -> Result<Option<Bytes>> {
-        loop {
-            let frame =
-                answer.timeout.wait(answer.body.frame()).await.ok_or_else(|| self.peer.timed_out())?;
-            match frame.transpose().map_err(|e| self.peer.unreachable(e))?.map(|frame| frame.into_data()) {
-                None => return Ok(None),
-                Some(Ok(data)) if !data.is_empty() => {
-                    self.note_received();
-                    answer.timeout.earned(data.len());
-                    answer.paid.pay(data.len()).await;
-                    return Ok(Some(data));
-                }
-                Some(_) => {}
-            }
-        }
+        let data = match answer.timeout.wait(answer.body.next()).await {
+            Some(Ok(Some(data))) => data,
+            Some(Ok(None)) => return Ok(None),
+            Some(Err(BodyError::TooLong)) => return Err(self.too_long()),
+            Some(Err(BodyError::Interrupted(error))) => return Err(self.peer.unreachable(error)),
+            None => return Err(self.peer.timed_out()),
+        };
+        self.note_received();
+        answer.timeout.earned(data.len());
+        answer.paid.pay(data.len()).await;
+        Ok(Some(data))
     }
 }
 

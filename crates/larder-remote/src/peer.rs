@@ -1,12 +1,12 @@
 //! The server and the credentials of this device, and the errors that name them. Here, a refusal gets the
 //! kind of error by which callers decide whether to try again.
 
-use crate::tls::{self, DistrustedCertificate};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::response::Parts;
 use http::{HeaderMap, HeaderName, StatusCode, header, request};
 use larder_core::{Error, ErrorKind, hex};
+use larder_gate::client::{DistrustedCertificate, is_not_http, is_not_tls};
 use larder_protocol::WireProblem;
 use parking_lot::RwLock;
 use std::time::Duration;
@@ -186,8 +186,13 @@ impl Peer {
         if let Some(distrusted) = DistrustedCertificate::behind(&*source) {
             return self.distrusted(distrusted);
         }
-        if let Some(error) = tls::wrong_scheme(&self.server, self.foreign, &*source) {
-            return error;
+        if is_not_tls(&*source) {
+            let advice = "use http:// in its address, or start it with `larder up --listen 0.0.0.0`";
+            return Error::new(self.foreign, format!("{} does not use TLS", self.server)).advise(advice);
+        }
+        if is_not_http(&*source) && self.server.starts_with("http://") {
+            return Error::new(self.foreign, format!("{} does not use plain HTTP", self.server))
+                .advise("use https:// in its address");
         }
         Error::unavailable(format!("{} cannot be reached", self.server))
             .with_source(source)

@@ -7,8 +7,6 @@ use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
 use larder_core::{Error, Result};
 use std::time::Duration;
 use tokio_tungstenite::WebSocketStream;
@@ -21,7 +19,7 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 /// The most bytes that are read from a connection at once.
 const READ_MAX_BYTES: usize = 8 << 10;
 
-type Stream = WebSocketStream<TokioIo<Upgraded>>;
+type Stream = WebSocketStream<Box<dyn larder_gate::client::Stream>>;
 
 /// An open WebSocket. Its halves can wait at the same time.
 pub(crate) struct Socket {
@@ -65,13 +63,14 @@ impl Socket {
         if accept != Some(derive_accept_key(key.as_bytes()).as_bytes()) {
             return Err(client.peer.invalid_response("a WebSocket response with a wrong key"));
         }
-        let upgraded =
-            hyper::upgrade::on(head.answer).await.map_err(|error| client.peer.unreachable(error))?;
+        let upgraded = larder_gate::client::upgrade(head.answer)
+            .await
+            .map_err(|error| client.peer.unreachable(error))?;
         let config = WebSocketConfig::default()
             .max_message_size(Some(message_max_bytes))
             .max_frame_size(Some(message_max_bytes))
             .read_buffer_size(READ_MAX_BYTES);
-        let stream = Stream::from_raw_socket(TokioIo::new(upgraded), Role::Client, Some(config)).await;
+        let stream = Stream::from_raw_socket(upgraded, Role::Client, Some(config)).await;
         client.note_received();
         let (sink, stream) = stream.split();
         let reader = SocketReader { stream, silence_max: RESPONSE_TIMEOUT };

@@ -1,6 +1,7 @@
 //! Decides which certificates of a database are trusted. As in libpq, only `sslmode=verify-full` checks them.
 
 use larder_core::{Error, Result};
+use larder_gate::client::{system_certificates, tls_builder};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -22,7 +23,7 @@ pub(super) enum TlsMode {
 
 impl TlsMode {
     pub(super) fn connector(&self) -> Result<MakeRustlsConnect> {
-        let config = crate::tls_builder()?;
+        let config = tls_builder()?;
         let trusted = match self {
             Self::Unverified => {
                 let any =
@@ -30,7 +31,7 @@ impl TlsMode {
                 let config = config.dangerous().with_custom_certificate_verifier(any);
                 return Ok(MakeRustlsConnect::new(config.with_no_client_auth()));
             }
-            Self::System => rustls_native_certs::load_native_certs().certs,
+            Self::System => system_certificates(),
             Self::Roots(file) => CertificateDer::pem_file_iter(file)
                 .and_then(Iterator::collect)
                 .map_err(|e| Error::invalid(format!("sslrootcert {}", file.display())).with_source(e))?,

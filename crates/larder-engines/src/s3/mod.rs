@@ -5,17 +5,17 @@
 
 mod exchange;
 mod refusal;
-mod socket;
 mod url;
 
 pub use url::S3Url;
 
 use base64::Engine;
 use bytes::Bytes;
-use exchange::{Answer, Deadline, Pool, Upload};
+use exchange::{Answer, Deadline, Upload};
 use http::header::{CONTENT_LENGTH, RANGE, USER_AGENT};
 use http::{Method, Request};
 use larder_core::{Error, Result, stop};
+use larder_gate::client::HttpClient;
 use larder_store::log::copy::Objects;
 use md5::{Digest, Md5};
 use rusty_s3::{Bucket, Credentials, S3Action};
@@ -54,7 +54,7 @@ pub struct S3 {
     url: S3Url,
     signer: Bucket,
     credentials: Credentials,
-    pool: Pool,
+    client: HttpClient,
     stall: Duration,
     handle: Handle,
     /// `None` only while it is dropped.
@@ -80,7 +80,7 @@ impl S3 {
     /// certificate.
     pub fn new(url: &S3Url, credentials: S3Credentials) -> Result<Self> {
         let signer = url.signer()?;
-        let pool = exchange::new_pool(signer.base_url().scheme() == "https")?;
+        let client = exchange::new_client(signer.base_url().scheme() == "https")?;
         let S3Credentials { id, secret, session_token } = credentials;
         let credentials = match session_token {
             Some(token) => Credentials::new_with_token(id, secret, token),
@@ -93,7 +93,15 @@ impl S3 {
             .build()
             .map_err(|error| Error::io("start the client of the bucket", error))?;
         let handle = runtime.handle().clone();
-        Ok(Self { url: url.clone(), signer, credentials, pool, stall: STALL, handle, runtime: Some(runtime) })
+        Ok(Self {
+            url: url.clone(),
+            signer,
+            credentials,
+            client,
+            stall: STALL,
+            handle,
+            runtime: Some(runtime),
+        })
     }
 
     /// Sets how long a request may make no progress, in place of 15 s.
@@ -158,7 +166,7 @@ impl S3 {
         let request = request.uri(url.as_str()).body(Upload::new(upload, &deadline));
         let request =
             request.map_err(|error| Error::unavailable("no request can be made").with_source(error))?;
-        self.wait(exchange::exchange(self.pool.clone(), request, wanted), Some(&deadline))?
+        self.wait(exchange::exchange(self.client.clone(), request, wanted), Some(&deadline))?
     }
 
     /// Runs `work` on the threads of the client, until it ends, is cancelled or misses its deadline.

@@ -4,11 +4,11 @@
 //! Sources: OpenID Connect Core 1.0 § 3.1 and Discovery 1.0; RFC 7636 (PKCE).
 
 use super::id_token::{TokenFault, TokenPurpose};
-use crate::web_client::WebClient;
 use axum::body::Bytes;
 use http::{HeaderValue, StatusCode};
 use larder_core::{Error, Result};
 use larder_drive::Clock;
+use larder_gate::client::HttpClient;
 use larder_team::ConfirmedIdentity;
 use openidconnect::core::{
     CoreAuthenticationFlow, CoreClient, CoreClientAuthMethod, CoreProviderMetadata, CoreUserInfoClaims,
@@ -56,7 +56,7 @@ pub struct ProviderSettings {
 /// An OpenID provider, with what is known of it.
 pub struct Provider {
     pub(crate) settings: ProviderSettings,
-    web: WebClient,
+    web: HttpClient,
     known: Mutex<ProviderDescription>,
 }
 
@@ -99,7 +99,7 @@ impl Provider {
     /// # Errors
     /// `Invalid` for a URL without a host.
     pub fn new(settings: ProviderSettings) -> Result<Self> {
-        let web = WebClient::new(&settings.issuer, Vec::new(), ANSWER_WITHIN)?;
+        let web = HttpClient::confined(&settings.issuer, Vec::new())?;
         Ok(Self { settings, web, known: Mutex::default() })
     }
 
@@ -243,7 +243,7 @@ impl Provider {
 
     /// Sends a request of `openidconnect`. Must run on a blocking thread of the runtime.
     fn send(&self, request: HttpRequest) -> Result<HttpResponse> {
-        let answered = Handle::current().block_on(self.web.send(request.map(Bytes::from)));
+        let answered = Handle::current().block_on(self.web.fetch(request.map(Bytes::from), ANSWER_WITHIN));
         answered.map(|answer| answer.map(Vec::from))
     }
 

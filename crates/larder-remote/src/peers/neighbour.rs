@@ -3,10 +3,9 @@
 
 use crate::chunk_connection::{ChunkConnections, ChunkFetch};
 use crate::connection::{ApiClient, ApiRequest};
-use crate::tls::TrustAnchor;
 use http::StatusCode;
-use http_body_util::{BodyExt, Limited};
 use larder_core::{ChunkId, NodeId, Result, hex};
+use larder_gate::client::TrustAnchor;
 use larder_policy::Retry;
 use larder_policy::peers::{SourceId, Summary};
 use larder_protocol::{Cancel, ChunkCallback, WirePeer, file_mark};
@@ -215,7 +214,7 @@ async fn summary_of(
     match answer.status() {
         StatusCode::NO_CONTENT => known.cloned(),
         StatusCode::OK => {
-            let bytes = Limited::new(answer.into_body(), Summary::MAX_BYTES).collect().await.ok()?.to_bytes();
+            let bytes = answer.into_body().read_to_end(Summary::MAX_BYTES as u64).await.ok()?;
             Some((Arc::new(Summary::from_bytes(&bytes)?), hex::digits(bytes.get(..SALT_BYTES)?)))
         }
         _ => None,

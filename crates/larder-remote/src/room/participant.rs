@@ -7,13 +7,13 @@ use super::code::{RoomCode, RoomKeys};
 use crate::connection::{ApiClient, ApiRequest, JSON, Purpose, ResponseHead};
 use crate::response_timeout::RESPONSE_TIMEOUT;
 use crate::socket::{Received, Socket, SocketReader};
-use crate::tls::DistrustedCertificate;
 use crate::transfer::TransferParts;
 use futures_util::future::LocalBoxFuture;
 use http::{HeaderName, Method, StatusCode, header};
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::maintenance::TaskProgress;
+use larder_gate::client::DistrustedCertificate;
 use larder_messages::{
     JoinedRoom, NewRoom, ROOM_TOKEN_HEADER, RoomEntry, RoomJoin, RoomMessage, RoomParticipant, RoomReport,
     RoomStatus, RoomTransfer,

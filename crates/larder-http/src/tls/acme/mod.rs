@@ -10,11 +10,10 @@
 mod order;
 
 use super::{Tls, TlsFiles, self_signed};
-use crate::web_client::WebClient;
 use larder_core::{Error, Result};
 use larder_drive::Clock;
+use larder_gate::client::{HttpClient, TrustAnchor};
 use larder_policy::retry;
-use larder_remote::TrustAnchor;
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -33,8 +32,6 @@ const CHECK: Duration = Duration::from_secs(3600);
 const PAUSE: Duration = Duration::from_secs(12 * 60);
 /// Maximum time that is added to it after many failures.
 const PAUSE_MORE: Duration = Duration::from_secs(6 * 3600);
-/// The most time for a request to the authority, with its answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// Doublings of the shortest wait of [`retry::delay`] that make some four minutes.
 const DOUBLINGS: u32 = 10;
 /// The type of the error for an account that the authority does not know. Source: RFC 8555 § 6.7.
@@ -141,7 +138,7 @@ impl Renewal {
     async fn renew(&self, record: Option<Record>) -> Result<Record> {
         let AcmeSettings { domains, directory, .. } = &self.settings;
         let settings = self.settings.clone();
-        let client = move || WebClient::new(&settings.directory, settings.trusted, ANSWER_WITHIN);
+        let client = move || HttpClient::confined(&settings.directory, settings.trusted);
         let client = on_disk(client).await?;
         let mut record = match record.filter(|record| record.directory == *directory) {
             Some(record) => record,

@@ -3,14 +3,14 @@
 
 use super::AcmeSettings;
 use crate::tls::challenges::Challenges;
-use crate::web_client::WebClient;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, HttpClient, Identifier,
-    NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, Identifier, NewAccount,
+    NewOrder, Order, OrderStatus, RetryPolicy,
 };
+use larder_gate::client::HttpClient;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::crypto::ring::sign::any_ecdsa_type;
 use rustls::sign::CertifiedKey;
@@ -21,11 +21,13 @@ use std::time::Duration;
 
 /// The retries of the question to the authority whether it has checked the names, or signed the certificate.
 const CHECKS: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(120));
+/// The timeout for one request to the CA, including its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends the requests of the protocol.
-struct Requests(WebClient);
+struct Requests(HttpClient);
 
-impl HttpClient for Requests {
+impl instant_acme::HttpClient for Requests {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
@@ -34,7 +36,7 @@ impl HttpClient for Requests {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
-            let response = client.send(Request::from_parts(head, body.to_bytes())).await;
+            let response = client.fetch(Request::from_parts(head, body.to_bytes()), REQUEST_TIMEOUT).await;
             let (parts, body) = response.map_err(|error| Error::Other(error.into()))?.into_parts();
             Ok(BytesResponse { parts, body: Box::new(body) })
         })
@@ -42,7 +44,7 @@ impl HttpClient for Requests {
 }
 
 /// Registers at the authority. Returns the credentials of the new account.
-pub(crate) async fn register(client: WebClient, settings: &AcmeSettings) -> Result<Value, Error> {
+pub(crate) async fn register(client: HttpClient, settings: &AcmeSettings) -> Result<Value, Error> {
     let contact = settings.email.as_ref().map(|address| format!("mailto:{address}"));
     let contact: Vec<&str> = contact.as_deref().into_iter().collect();
     let account = NewAccount {
@@ -58,7 +60,7 @@ pub(crate) async fn register(client: WebClient, settings: &AcmeSettings) -> Resu
 
 /// Orders a certificate for `domains`. Returns its key and its chain in PEM.
 pub(crate) async fn order(
-    client: WebClient,
+    client: HttpClient,
     credentials: Value,
     domains: &[String],
     challenges: &Challenges,

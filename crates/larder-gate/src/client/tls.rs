@@ -1,14 +1,14 @@
 //! TLS configuration: which server certificates are trusted.
 
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, Result};
 use parking_lot::RwLock;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, InvalidMessage, OtherError, RootCertStore,
-    SignatureScheme,
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, InvalidMessage, OtherError,
+    RootCertStore, SignatureScheme, WantsVerifier,
 };
 use sha2::{Digest, Sha256};
 use std::fmt;
@@ -37,15 +37,27 @@ impl TrustAnchor {
 ///
 /// # Errors
 /// `Invalid` for invalid certificates.
-pub fn config(pinned: Vec<TrustAnchor>) -> Result<ClientConfig> {
+pub fn tls_config(pinned: Vec<TrustAnchor>) -> Result<ClientConfig> {
     config_with(Verifier::new(pinned)?)
 }
 
 /// Trusts what `verifier` accepts.
-pub(crate) fn config_with(verifier: Arc<Verifier>) -> Result<ClientConfig> {
-    let config = ClientConfig::builder_with_provider(provider());
-    let config = config.with_safe_default_protocol_versions().map_err(|e| invalid(&e))?;
-    Ok(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+pub(super) fn config_with(verifier: Arc<Verifier>) -> Result<ClientConfig> {
+    Ok(tls_builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+}
+
+/// Returns the TLS versions and algorithms of all outbound connections. The caller adds whom it trusts.
+///
+/// # Errors
+/// `Internal` if the algorithms do not support the versions.
+pub fn tls_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    builder.map_err(|error| Error::internal("TLS cannot be set up").with_source(error))
+}
+
+/// Reads the CA certificates that the system trusts, or those in `SSL_CERT_FILE`.
+pub fn system_certificates() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -72,7 +84,7 @@ impl DistrustedCertificate {
     }
 
     /// Returns the same for an error of a connection.
-    pub(crate) fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+    pub fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         causes(error).find_map(|cause| match cause.downcast_ref::<rustls::Error>()? {
             rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(why))) => why.downcast_ref(),
             _ => None,
@@ -88,23 +100,15 @@ impl fmt::Display for DistrustedCertificate {
     }
 }
 
-/// Returns an error of `kind` for an address with http in place of https, or the other way round, if that
-/// caused `error`.
-pub(crate) fn wrong_scheme(
-    server: &str,
-    kind: ErrorKind,
-    error: &(dyn std::error::Error + 'static),
-) -> Option<Error> {
+/// Returns true if the cause of `error` is a server that does not speak TLS.
+pub fn is_not_tls(error: &(dyn std::error::Error + 'static)) -> bool {
     let not_tls = rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType);
-    if causes(error).any(|cause| cause.downcast_ref() == Some(&not_tls)) {
-        let advice = "use http:// in its address, or start it with `larder up --listen 0.0.0.0`";
-        return Some(Error::new(kind, format!("{server} does not use TLS")).advise(advice));
-    }
-    let mut of_http = causes(error).filter_map(|cause| cause.downcast_ref::<hyper::Error>());
-    let is_not_http = of_http.any(hyper::Error::is_parse);
-    (is_not_http && server.starts_with("http://")).then(|| {
-        Error::new(kind, format!("{server} does not use plain HTTP")).advise("use https:// in its address")
-    })
+    causes(error).any(|cause| cause.downcast_ref() == Some(&not_tls))
+}
+
+/// Returns true if the cause of `error` is a response that is not HTTP, such as a TLS alert.
+pub fn is_not_http(error: &(dyn std::error::Error + 'static)) -> bool {
+    causes(error).filter_map(|cause| cause.downcast_ref::<hyper::Error>()).any(hyper::Error::is_parse)
 }
 
 /// Returns an error and everything that caused it.
@@ -124,7 +128,7 @@ pub type TrustSource = Box<dyn Fn() -> Option<Vec<TrustAnchor>> + Send + Sync>;
 /// Accepts a server that presents exactly one of the pinned certificates, regardless of its fields, and
 /// verifies others as usual. Self-signed certificates made with `openssl req -x509` are CA certificates,
 /// which a server may not present.
-pub(crate) struct Verifier {
+pub struct Verifier {
     trusted: RwLock<Arc<Trusted>>,
     again: OnceLock<TrustSource>,
     provider: Arc<CryptoProvider>,
@@ -147,7 +151,7 @@ impl Trusted {
             }
         }
         if pinned.is_empty() {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots.add_parsable_certificates(system_certificates());
         }
         if roots.is_empty() {
             return Ok(Self { pinned, usual: None });
@@ -188,13 +192,35 @@ struct Check<'a> {
 }
 
 impl Verifier {
-    pub(crate) fn new(pinned: Vec<TrustAnchor>) -> Result<Arc<Self>> {
-        let trusted = RwLock::new(Arc::new(Trusted::new(pinned)?));
-        Ok(Arc::new(Self { trusted, again: OnceLock::new(), provider: provider() }))
+    /// Trusts `pinned`, or the system's certificates if that is empty.
+    ///
+    /// # Errors
+    /// `Invalid` for invalid certificates.
+    pub fn new(pinned: Vec<TrustAnchor>) -> Result<Arc<Self>> {
+        Trusted::new(pinned).map(Self::trusting)
+    }
+
+    /// Rejects every certificate. Saves reading the system's certificates for a client that uses plain HTTP.
+    pub fn trusting_nothing() -> Arc<Self> {
+        Self::trusting(Trusted { pinned: Vec::new(), usual: None })
+    }
+
+    fn trusting(trusted: Trusted) -> Arc<Self> {
+        Arc::new(Self {
+            trusted: RwLock::new(Arc::new(trusted)),
+            again: OnceLock::new(),
+            provider: provider(),
+        })
+    }
+
+    /// Returns true if no certificate can be accepted, for example because the system has no CA certificates.
+    pub fn trusts_nothing(&self) -> bool {
+        let trusted = self.trusted.read();
+        trusted.pinned.is_empty() && trusted.usual.is_none()
     }
 
     /// Calls `again` for what is trusted now if a certificate is not. The first call decides.
-    pub(crate) fn renew_with(&self, again: TrustSource) {
+    pub fn renew_with(&self, again: TrustSource) {
         let _ = self.again.set(again);
     }
 

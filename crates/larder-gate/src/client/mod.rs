@@ -1,0 +1,154 @@
+//! The outbound HTTP client. Devices use it to talk to their server, and servers use it to talk to S3
+//! stores, OpenID providers and ACME CAs.
+//!
+//! Nothing in this module is generic: request bodies, connections and futures are boxed, so that hyper's
+//! client and the TLS stream are compiled only once.
+//!
+//! The client limits the time for connecting and for unacknowledged writes. Callers of [`HttpClient::send`]
+//! set their own deadline for the response, because only they know whether a rate limit is delaying it.
+
+mod body;
+mod confinement;
+mod connector;
+mod quick_ack;
+mod tls;
+
+pub use body::{BodyError, RequestBody, ResponseBody};
+pub use connector::{CONNECT_TIMEOUT, Pending, Stream, TransportError};
+pub use tls::{
+    DistrustedCertificate, TrustAnchor, TrustSource, Verifier, is_not_http, is_not_tls, system_certificates,
+    tls_builder, tls_config,
+};
+
+use bytes::Bytes;
+use confinement::Confinement;
+use connector::Connector;
+use http::{HeaderValue, Request, Response, Uri, header};
+use http_body_util::Full;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use larder_core::{Error, Result};
+use parking_lot::RwLock;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest response that [`HttpClient::fetch`] reads. The key set of a large OpenID provider takes about
+/// 10 KiB, and so does a certificate chain.
+const FETCH_MAX_BYTES: u64 = 256 << 10;
+/// The default user agent of [`HttpClient::fetch`]. Some firewalls reject requests that have none.
+const USER_AGENT: HeaderValue = HeaderValue::from_static("larder");
+
+/// How a client uses its connections.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientOptions {
+    /// How long an idle connection stays in the pool.
+    pub idle_timeout: Duration,
+    /// The maximum number of idle connections per host.
+    pub idle_max: usize,
+    /// The size of a connection's read and write buffers. At least 8 KiB.
+    pub buffer_bytes: usize,
+    /// Acknowledge received data immediately, for servers that leave Nagle's algorithm on.
+    pub quick_ack: bool,
+}
+
+/// An HTTP/1.1 client with a connection pool, which clones share. It never follows redirects.
+///
+/// Each connection is driven by the tokio runtime in which it was opened.
+#[derive(Clone)]
+pub struct HttpClient {
+    pool: Arc<RwLock<Client<Connector, RequestBody>>>,
+    connector: Connector,
+    options: ClientOptions,
+}
+
+impl HttpClient {
+    /// Creates a client that accepts the server certificates that `verifier` accepts.
+    ///
+    /// # Errors
+    /// `Internal` if TLS cannot be set up.
+    pub fn new(verifier: Arc<Verifier>, options: ClientOptions) -> Result<Self> {
+        Ok(Self::with_connector(Connector::new(verifier, options.quick_ack, None)?, options))
+    }
+
+    /// Creates a client for a third-party service at `url` that names further URLs to request. Those cannot
+    /// lead into a private network other than the service's own, and must use TLS if `url` does.
+    ///
+    /// The client trusts only `trusted`. If that is empty, this call blocks to read the system's
+    /// certificates.
+    ///
+    /// # Errors
+    /// `Invalid` for a URL without a host, and for invalid certificates.
+    pub fn confined(url: &str, trusted: Vec<TrustAnchor>) -> Result<Self> {
+        let connector = Connector::new(Verifier::new(trusted)?, false, Some(Confinement::new(url)?))?;
+        let options = ClientOptions {
+            // Some servers close idle connections after 5 s, and a POST that races with that is lost.
+            idle_timeout: Duration::from_secs(4),
+            idle_max: 8,
+            buffer_bytes: 128 << 10,
+            quick_ack: false,
+        };
+        Ok(Self::with_connector(connector, options))
+    }
+
+    fn with_connector(connector: Connector, options: ClientOptions) -> Self {
+        Self { pool: Arc::new(RwLock::new(new_pool(&connector, options))), connector, options }
+    }
+
+    /// Sends a request, and returns the response as soon as its header has arrived, whatever its status.
+    pub fn send(&self, request: Request<RequestBody>) -> Pending<Response<ResponseBody>> {
+        let response = self.pool.read().request(request);
+        Box::pin(async move { Ok(response.await?.map(ResponseBody::new)) })
+    }
+
+    /// Sends a request, and returns the complete response, whatever its status.
+    ///
+    /// # Errors
+    /// `Unavailable` unless a response of at most 256 KiB arrives within `timeout`.
+    pub fn fetch(&self, mut request: Request<Bytes>, timeout: Duration) -> Pending<Response<Bytes>, Error> {
+        request.headers_mut().entry(header::USER_AGENT).or_insert(USER_AGENT);
+        let host = request.uri().host().unwrap_or("the server").to_owned();
+        let response = self.send(request.map(|body| RequestBody::new(Full::new(body))));
+        let exchange = async move {
+            let (head, body) = response.await?.into_parts();
+            Ok::<_, TransportError>(Response::from_parts(head, body.read_to_end(FETCH_MAX_BYTES).await?))
+        };
+        Box::pin(async move {
+            match tokio::time::timeout(timeout, exchange).await {
+                Ok(Ok(response)) => Ok(response),
+                Ok(Err(error)) => {
+                    Err(Error::unavailable(format!("request to {host} failed")).with_source(error))
+                }
+                Err(_) => Err(Error::unavailable(format!("request to {host} timed out"))),
+            }
+        })
+    }
+
+    /// Opens a connection outside the pool, for a caller that speaks HTTP itself.
+    pub fn connect(&self, server: Uri) -> Pending<Box<dyn Stream>> {
+        Box::pin(self.connector.clone().connect(server))
+    }
+
+    /// Closes the idle connections. Requests in progress are not affected.
+    pub fn drop_idle(&self) {
+        let new = new_pool(&self.connector, self.options);
+        let _old = std::mem::replace(&mut *self.pool.write(), new);
+    }
+}
+
+/// Takes over the connection of a `101 Switching Protocols` response.
+pub fn upgrade(response: Response<ResponseBody>) -> Pending<Box<dyn Stream>> {
+    let upgraded = hyper::upgrade::on(response);
+    Box::pin(async move { Ok(Box::new(TokioIo::new(upgraded.await?)) as Box<dyn Stream>) })
+}
+
+fn new_pool(connector: &Connector, options: ClientOptions) -> Client<Connector, RequestBody> {
+    Client::builder(TokioExecutor::new())
+        .pool_idle_timeout(options.idle_timeout)
+        .pool_max_idle_per_host(options.idle_max)
+        .pool_timer(TokioTimer::new())
+        .http1_max_buf_size(options.buffer_bytes)
+        .build(connector.clone())
+}
+
+#[cfg(test)]
+mod tests;
