@@ -1,7 +1,8 @@
-//! Reads HTTP/1.1 responses from a socket. Source: RFC 9112.
+//! Reads HTTP/1.1 responses from a socket, with `httparse` for the syntax. Source: RFC 9112.
 
 use http::response::Parts;
 use http::{HeaderName, HeaderValue, Response, StatusCode, Version, header};
+use httparse::Status;
 use std::io::{self, ErrorKind};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
@@ -9,6 +10,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 const HEAD_MAX_BYTES: u64 = 64 << 10;
 /// The longest line between the pieces of a body, in bytes.
 const LINE_MAX_BYTES: u64 = 4 << 10;
+/// An empty line.
+const CRLF: &[u8] = b"\r\n";
 
 /// Reads the head of the next response. Skips interim responses.
 ///
@@ -30,16 +33,20 @@ pub(crate) async fn read_head<S: AsyncBufRead + Unpin>(socket: &mut S) -> io::Re
     }
 }
 
+/// Parses a complete head, including the empty line at its end.
 fn parse(text: &[u8]) -> Option<Parts> {
-    let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    let status = lines.next()?.strip_prefix(b"HTTP/1.")?;
+    let lines = text.iter().filter(|byte| **byte == b'\n').count();
+    let mut fields = vec![httparse::EMPTY_HEADER; lines];
+    let mut parsed = httparse::Response::new(&mut fields);
+    if parsed.parse(text).ok()? != Status::Complete(text.len()) {
+        return None;
+    }
     let mut response = Response::new(());
-    *response.version_mut() = if status.starts_with(b"1") { Version::HTTP_11 } else { Version::HTTP_10 };
-    *response.status_mut() = StatusCode::from_bytes(status.get(2..5)?).ok()?;
-    for line in lines.filter(|line| !line.is_empty()) {
-        let colon = line.iter().position(|byte| *byte == b':')?;
-        let value = HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?;
-        response.headers_mut().append(HeaderName::from_bytes(&line[..colon]).ok()?, value);
+    *response.version_mut() = if parsed.version? == 1 { Version::HTTP_11 } else { Version::HTTP_10 };
+    *response.status_mut() = StatusCode::from_u16(parsed.code?).ok()?;
+    for field in parsed.headers.iter() {
+        let name = HeaderName::from_bytes(field.name.as_bytes()).ok()?;
+        response.headers_mut().append(name, HeaderValue::from_bytes(field.value).ok()?);
     }
     Some(response.into_parts().0)
 }
@@ -110,15 +117,18 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
         if self.left > 0 || matches!(self.framing, Framing::Length | Framing::Connection) {
             return Ok(self.left == 0);
         }
-        if self.framing == Framing::Next && !self.line().await?.is_empty() {
+        if self.framing == Framing::Next && self.line().await? != CRLF {
             return Err(ErrorKind::InvalidData.into());
         }
         let line = self.line().await?;
-        let size = line.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
-        let size = std::str::from_utf8(size).ok().and_then(|size| u64::from_str_radix(size, 16).ok());
-        (self.framing, self.left) = (Framing::Next, size.ok_or(ErrorKind::InvalidData)?);
+        let size = match httparse::parse_chunk_size(&line) {
+            // httparse would read a line without digits as the size 0, which ends the body.
+            Ok(Status::Complete((_, size))) if line[0].is_ascii_hexdigit() => size,
+            _ => return Err(ErrorKind::InvalidData.into()),
+        };
+        (self.framing, self.left) = (Framing::Next, size);
         if self.left == 0 {
-            while !self.line().await?.is_empty() {}
+            while self.line().await? != CRLF {}
             self.framing = Framing::Length;
         }
         Ok(self.left == 0)
@@ -129,13 +139,11 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
         self.socket
     }
 
+    /// Reads a line, including its line break.
     async fn line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         (&mut self.socket).take(LINE_MAX_BYTES).read_until(b'\n', &mut line).await?;
-        match line.strip_suffix(b"\n") {
-            Some(line) => Ok(line.trim_ascii().to_vec()),
-            None => Err(ErrorKind::UnexpectedEof.into()),
-        }
+        if line.ends_with(b"\n") { Ok(line) } else { Err(ErrorKind::UnexpectedEof.into()) }
     }
 }
 
@@ -192,6 +200,8 @@ mod tests {
             (format!("HTTP/1.1 200 OK\r\nA: {}\r\n\r\n", "x".repeat(70_000)), ErrorKind::UnexpectedEof),
             ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nabc".to_owned(), ErrorKind::UnexpectedEof),
             (chunked("x\r\n"), ErrorKind::InvalidData),
+            (chunked("\r\n\r\n"), ErrorKind::InvalidData),
+            (chunked("+1\r\na\r\n0\r\n\r\n"), ErrorKind::InvalidData),
             (chunked("1\r\nabc\r\n"), ErrorKind::InvalidData),
             (chunked("5\r\nabc"), ErrorKind::UnexpectedEof),
             (chunked("3\r\nabc\r\n"), ErrorKind::UnexpectedEof),
