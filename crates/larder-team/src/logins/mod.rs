@@ -1,6 +1,8 @@
 //! Log-ins: `sessions` of browsers, the `second_factor` beside the password, and `identities` at an OpenID
 //! provider in place of both. `passkeys` replace both, too, by their `signatures`. `links` pass a log-in on
 //! to another browser, and `preferences` are what the browsers of a user share.
+//!
+//! `webauthn` verifies the responses of browsers, and `cose` reads the public keys in them.
 
 use crate::ServiceParts;
 use crate::accounts::Accounts;
@@ -11,6 +13,7 @@ use larder_drive::Clock;
 use links::LogInLinks;
 use std::sync::Arc;
 
+mod cose;
 mod identities;
 mod links;
 mod passkeys;
@@ -18,6 +21,7 @@ mod preferences;
 mod second_factor;
 mod sessions;
 mod signatures;
+mod webauthn;
 
 pub use identities::ConfirmedIdentity;
 pub use links::LogInLink;

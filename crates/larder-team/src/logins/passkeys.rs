@@ -13,8 +13,9 @@ use crate::records::{
 };
 use crate::retry;
 use crate::tokens::check_name;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use larder_core::{Error, Result};
-use passki::Passki;
 use std::sync::Arc;
 
 /// The most passkeys of a user.
@@ -28,7 +29,7 @@ impl LogIns {
     /// Errors of [`crate::Team::sealer`].
     pub fn passkey_handle(&self, by: &Caller) -> Result<String> {
         let sealed = self.seal_key.sealer()?.seal_bytes("user of a passkey", by.user.as_bytes());
-        Ok(Passki::base64_encode(blake3::hash(&sealed).as_bytes()))
+        Ok(URL_SAFE_NO_PAD.encode(blake3::hash(&sealed).as_bytes()))
     }
 
     /// Prepares a passkey for the caller's user.

@@ -4,11 +4,11 @@ use super::{begin, caller};
 use crate::support::{SECOND, Store, log_in, operator, refusal, team, users};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ed25519_dalek::{Signer, SigningKey};
 use larder_core::{ErrorKind, Result};
 use larder_store::catalog::{RecordRange, RecordScan, RecordTable};
-use larder_team::{Caller, NewPasskey, Passkey, Team, UserChange};
+use larder_team::{Caller, NewPasskey, Passkey, Precondition, RecordChanges, Team, UserChange};
 use larder_testkit::fuzz;
+use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -37,6 +37,10 @@ fn text(bytes: impl AsRef<[u8]>) -> String {
 }
 
 impl Authenticator {
+    fn key_pair(self) -> Ed25519KeyPair {
+        Ed25519KeyPair::from_seed_unchecked(&[self.key; 32]).expect("any 32 bytes are a key")
+    }
+
     fn data(self, flags: u8) -> Vec<u8> {
         [&Sha256::digest("drive.example")[..], &[self.flags | flags], &[0; 4]].concat()
     }
@@ -47,7 +51,7 @@ impl Authenticator {
 
     /// Returns the attestation of its key, as CBOR. Source: the same, § 6.5.
     fn attestation(self) -> Vec<u8> {
-        let public = SigningKey::from_bytes(&[self.key; 32]).verifying_key().to_bytes();
+        let public = self.key_pair().public_key().as_ref().to_vec();
         let cose = b"\xa4\x01\x01\x03\x27\x20\x06\x21\x58\x20";
         let data = [&self.data(HAS_KEY)[..], &[0; 16], &[0, 16], &[self.id; 16], cose, &public].concat();
         [&b"\xa3\x63fmt\x64none\x67attStmt\xa0\x68authData\x58"[..], &[data.len() as u8], &data].concat()
@@ -70,7 +74,7 @@ impl Authenticator {
     fn sign_for(self, challenge: &str) -> String {
         let client_data = self.client_data("webauthn.get", challenge);
         let signed = [&self.data(0)[..], &Sha256::digest(&client_data)].concat();
-        let signature = SigningKey::from_bytes(&[self.key; 32]).sign(&signed).to_bytes();
+        let signature = self.key_pair().sign(&signed);
         [text([self.id; 16]), text(client_data), text(self.data(0)), text(signature)].join(".")
     }
 
@@ -123,6 +127,38 @@ fn only_a_new_signature_for_this_site_logs_in() {
         refusal(team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None)),
         ErrorKind::Denied
     );
+}
+
+#[test]
+fn a_passkey_of_an_existing_drive_logs_in() {
+    let (team, store) = team();
+    users(&team, ["ann"]);
+    let recorded = include_str!("../../../src/logins/webauthn/recorded.json");
+    let recorded: serde_json::Value = serde_json::from_str(recorded).expect("the file is JSON");
+    let passkey: Passkey =
+        serde_json::from_value(recorded[0]["record"].clone()).expect("the record is valid");
+    let mut account = team.records().user("ann").expect("the user exists").record;
+    account.passkeys.push(passkey.id.clone());
+    let mut changes = RecordChanges::default();
+    changes.put(&passkey, Precondition::Absent);
+    changes.put(&account, Precondition::Any);
+    team.records().commit(changes).expect("the records are stored");
+
+    let logged_in = team.logins().begin_session_by_passkey(&OWN.sign(&team, &store), None);
+    assert_eq!(logged_in.expect("the signature is right").0.user, "ann");
+}
+
+#[test]
+fn a_new_passkey_needs_a_current_challenge_of_this_server() {
+    let (team, store) = team();
+    let [ann] = users(&team, ["ann"]);
+    let late = OWN.make(&team);
+    store.clock.advance(300 * SECOND);
+    let client_data = text(OWN.client_data("webauthn.create", &text([7; 64])));
+    for new in [late, NewPasskey { client_data, ..OWN.make(&team) }] {
+        assert_eq!(refusal(team.logins().add_passkey(&ann, &new)), ErrorKind::Invalid);
+    }
+    OWN.add(&team, &ann).expect("the challenge is current");
 }
 
 #[test]
