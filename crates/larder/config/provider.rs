@@ -2,11 +2,11 @@
 
 use super::Config;
 use super::options::ProviderOptions;
+use http::Uri;
 use larder_core::{Error, Result};
 use larder_http::openid::pages::RETURN;
-use larder_http::openid::provider::ProviderSettings;
+use larder_http::openid::provider::{ClientSecret, ProviderSettings};
 use larder_http::proxy::public_url::{PublicUrl, is_this_machine};
-use openidconnect::{ClientId, ClientSecret, IssuerUrl, RedirectUrl};
 
 impl Config {
     /// Returns the settings of log-ins with a provider, if there is one.
@@ -32,21 +32,18 @@ impl Config {
         };
         let missing = || needs(&issuer_origin, "public-url, too: the provider sends browsers back there");
         let public_url = public_url.ok_or_else(missing)?;
-        let issuer = parsed_issuer(issuer).ok_or_else(|| {
+        let host = issuer_host(issuer).ok_or_else(|| {
             let expected = "expected https://id.example, as the provider writes it";
             Error::invalid(format!("{issuer_origin}: invalid URL {issuer:?}: {expected}"))
         })?;
-        let redirect = RedirectUrl::new(format!("{public_url}{RETURN}"));
-        let redirect = redirect.map_err(|error| Error::invalid("public-url").with_source(error))?;
-        let host = issuer.url().host_str().unwrap_or_default().to_owned();
         Ok(Some(ProviderSettings {
-            client_id: ClientId::new(client_id),
+            client_id,
             client_secret: self.client_secret(options)?,
-            redirect,
+            redirect: format!("{public_url}{RETURN}"),
             label: options.oidc_label.clone().or_else(|| file.oidc_label.clone()).unwrap_or(host),
             links_by_email: options.oidc_link_by_email.or(file.oidc_link_by_email).unwrap_or(false),
             allows_sign_up: options.oidc_sign_up.or(file.oidc_sign_up).unwrap_or(false),
-            issuer,
+            issuer: issuer.clone(),
         }))
     }
 
@@ -57,18 +54,19 @@ impl Config {
             let origin = self.origin(options.oidc_client_secret.is_some(), "oidc-client-secret");
             Error::invalid(format!("{origin}: {}", path.display())).with_source(error)
         })?;
-        Ok(Some(ClientSecret::new(text.trim().to_owned())))
+        Ok(Some(ClientSecret(text.trim().to_owned())))
     }
 }
 
-/// Returns the URL of a provider. Plain HTTP is only for one on this machine.
-fn parsed_issuer(text: &str) -> Option<IssuerUrl> {
-    let issuer = IssuerUrl::new(text.to_owned()).ok()?;
-    let url = issuer.url();
-    let host = url.host_str()?;
-    let is_safe = url.scheme() == "https" || (url.scheme() == "http" && is_this_machine(host));
-    let is_plain = url.username().is_empty() && url.query().is_none() && url.fragment().is_none();
-    (is_safe && is_plain).then_some(issuer)
+/// Returns the host of a provider, if `issuer` is a valid URL for one. Plain HTTP is only allowed for a
+/// provider on this machine.
+fn issuer_host(issuer: &str) -> Option<String> {
+    let url: Uri = issuer.parse().ok()?;
+    let host = url.host().filter(|host| !host.is_empty())?.to_ascii_lowercase();
+    let is_safe =
+        url.scheme_str() == Some("https") || (url.scheme_str() == Some("http") && is_this_machine(&host));
+    let is_plain = !url.authority()?.as_str().contains('@') && !issuer.contains(['?', '#']);
+    (is_safe && is_plain).then_some(host)
 }
 
 #[cfg(test)]
@@ -93,7 +91,14 @@ mod tests {
             assert_eq!(settings.redirect.as_str(), "https://drive.example/drive/oidc/callback");
             assert!(!settings.links_by_email && !settings.allows_sign_up);
         }
-        for issuer in ["id.example", "http://id.example", "http://10.0.0.1", "https://a@id.example"] {
+        for issuer in [
+            "id.example",
+            "http://id.example",
+            "http://10.0.0.1",
+            "https://a@id.example",
+            "https://id.example?a",
+            "https://id.example#a",
+        ] {
             let error = provider(issuer, "https://drive.example").expect_err(issuer).to_string();
             assert!(error.starts_with("--oidc-issuer: invalid URL"), "{error}");
         }

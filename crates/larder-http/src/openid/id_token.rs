@@ -1,192 +1,211 @@
-//! Checks the ID token of a log-in, which says who has logged in.
+//! Validates what a provider says about the person who logged in: the ID token, and the UserInfo response.
 //!
-//! Only claims that matter here are read. Some providers write others in types of their own, such as a number
-//! for a telephone number, and `openidconnect` would refuse the whole token.
-//!
-//! Sources: OpenID Connect Core 1.0 § 2 and § 3.1.3.7; RFC 7515 § 4.1 and § 5.2.
+//! Only the claims that Larder needs are read, because some providers give others unusual types, such as a
+//! number for a phone number. Section numbers refer to OpenID Connect Core 1.0.
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use openidconnect::core::{CoreJwsSigningAlgorithm as Algorithm, CoreProviderMetadata};
-use openidconnect::{ClientId, JsonWebKey, JsonWebKeyId, Nonce};
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use super::jws::{KeySet, TokenFault};
 use serde_json::Value;
 
-/// Signatures that only the provider can make. The others need the secret of this server, or none at all.
-const ALGORITHMS: [Algorithm; 9] = [
-    Algorithm::RsaSsaPkcs1V15Sha256,
-    Algorithm::RsaSsaPkcs1V15Sha384,
-    Algorithm::RsaSsaPkcs1V15Sha512,
-    Algorithm::RsaSsaPssSha256,
-    Algorithm::RsaSsaPssSha384,
-    Algorithm::RsaSsaPssSha512,
-    Algorithm::EcdsaP256Sha256,
-    Algorithm::EcdsaP384Sha384,
-    Algorithm::EdDsa,
-];
+/// The longest subject identifier (§ 2).
+const SUBJECT_MAX_BYTES: usize = 255;
 
-/// What a valid token is for.
-pub(crate) struct TokenPurpose<'a> {
-    /// Has the keys of the provider.
-    pub provider: &'a CoreProviderMetadata,
-    /// The id of this server.
-    pub client_id: &'a ClientId,
-    /// Was sent when the log-in began.
-    pub nonce: &'a Nonce,
-    /// Unix time in seconds.
-    pub now_s: i64,
+/// Who has to issue a token, and for whom.
+pub(super) struct TokenValidator<'a> {
+    pub issuer: &'a str,
+    pub keys: &'a KeySet,
+    pub client_id: &'a str,
 }
 
-/// Why a token is refused.
+/// What a provider says about a person (§ 5.1).
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum TokenFault {
-    /// No known key has signed it. The provider may have new ones.
-    Unsigned,
-    /// It is for something else, or damaged.
-    Invalid(&'static str),
-}
-
-impl TokenFault {
-    /// Returns the reason as text.
-    pub(crate) fn what(&self) -> &'static str {
-        match self {
-            Self::Unsigned => "no key of the provider has signed the token",
-            Self::Invalid(why) => why,
-        }
-    }
-}
-
-/// What a token says about a person.
-#[derive(Debug, Deserialize)]
-pub(crate) struct Person {
-    /// The id at the provider.
-    #[serde(rename = "sub")]
+pub(super) struct Person {
+    /// The ID at the provider.
     pub subject: String,
-    #[serde(default)]
-    email: Value,
-    #[serde(default)]
-    email_verified: Value,
-    #[serde(default)]
-    preferred_username: Value,
+    pub email: Option<String>,
+    pub is_email_verified: bool,
+    /// The user name at the provider.
+    pub name: Option<String>,
 }
 
-#[derive(Deserialize)]
-struct Claims {
-    iss: String,
-    aud: Value,
-    #[serde(default)]
-    azp: Value,
-    exp: f64,
-    #[serde(default)]
-    nonce: Value,
-    #[serde(flatten)]
-    person: Person,
-}
-
-/// The head of a signed token.
-#[derive(Deserialize)]
-struct Head {
-    alg: Algorithm,
-    kid: Option<JsonWebKeyId>,
-    /// Extensions that a reader must know.
-    crit: Option<IgnoredAny>,
-}
-
-impl Person {
-    /// Returns the e-mail address, verified or not.
-    pub(crate) fn email(&self) -> Option<&str> {
-        self.email.as_str()
-    }
-
-    /// Returns true if the provider has verified the address.
-    pub(crate) fn has_verified_email(&self) -> bool {
-        // Some providers write it as text.
-        self.email_verified == true || self.email_verified == "true"
-    }
-
-    /// Returns the name that the person uses at the provider.
-    pub(crate) fn name(&self) -> Option<&str> {
-        self.preferred_username.as_str()
-    }
-}
-
-impl TokenPurpose<'_> {
-    /// Returns the person whom `token` names.
+impl TokenValidator<'_> {
+    /// Validates an ID token (§ 3.1.3.7) for the login that sent `nonce`. `now_s` is the Unix time.
     ///
-    /// # Errors
-    /// The reason for refusing the token.
-    pub(crate) fn person(&self, token: &str) -> Result<Person, TokenFault> {
-        let damaged = || TokenFault::Invalid("the token is damaged");
-        let (signed, signature) = token.rsplit_once('.').ok_or_else(damaged)?;
-        let (head, claims) = signed.split_once('.').ok_or_else(damaged)?;
-        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| damaged())?;
-        let Head { alg, kid, crit } = decoded(head).ok_or_else(damaged)?;
-        if !ALGORITHMS.contains(&alg) || crit.is_some() {
-            return Err(TokenFault::Invalid("the signature of the token has another form"));
+    /// `iat` and `auth_time` are not checked: the nonce already ties the token to a recent login, and Larder
+    /// does not request `max_age` or `acr`.
+    pub(super) fn id_token(&self, token: &str, nonce: &str, now_s: i64) -> Result<Person, TokenFault> {
+        let claims = self.signed_claims(token)?;
+        // Step 9.
+        if unix_time(&claims["exp"]).is_none_or(|expiry_s| expiry_s <= now_s) {
+            return Err(TokenFault::Invalid("the token has expired"));
         }
-        let keys = self.provider.jwks().keys().iter();
-        let mut keys = keys.filter(|key| kid.is_none() || key.key_id() == kid.as_ref());
-        if !keys.any(|key| key.verify_signature(&alg, signed.as_bytes(), &signature).is_ok()) {
-            return Err(TokenFault::Unsigned);
+        // Step 11.
+        if claims["nonce"] != nonce {
+            return Err(TokenFault::Invalid("the token is for another login"));
         }
-        let claims: Claims = decoded(claims).ok_or(TokenFault::Invalid("the token lacks a claim"))?;
-        match self.other_purpose(&claims) {
-            Some(why) => Err(TokenFault::Invalid(why)),
-            None => Ok(claims.person),
-        }
+        person(&claims)
     }
 
-    /// Returns what the claims of a token are for, if that is something else.
-    fn other_purpose(&self, claims: &Claims) -> Option<&'static str> {
-        let own = self.client_id.as_str();
-        let is_own = match &claims.aud {
-            // With several audiences, another claim names the program for which the provider has made it.
-            Value::Array(all) if all.len() > 1 => all.iter().any(|one| one == own) && claims.azp == own,
-            Value::Array(all) => all.iter().any(|one| one == own),
-            one => one == own,
+    /// Validates a UserInfo response (§ 5.3.2), which has to be about `subject`. The response is a signed
+    /// token if the client was registered that way, and plain JSON otherwise.
+    pub(super) fn user_info(&self, body: &[u8], subject: &str) -> Result<Person, TokenFault> {
+        let claims = match serde_json::from_slice(body) {
+            Ok(claims) => claims,
+            Err(_) => self.signed_claims(String::from_utf8_lossy(body).trim())?,
         };
-        if !is_own {
-            Some("the token is for another program")
-        } else if claims.iss != self.provider.issuer().as_str() {
-            Some("the token is from another provider")
-        } else if claims.nonce != self.nonce.secret().as_str() {
-            Some("the token is for another log-in")
-        } else if claims.exp <= self.now_s as f64 {
-            Some("the token has expired")
-        } else {
-            None
+        if claims["sub"] != subject {
+            return Err(TokenFault::Invalid("the response is about another person"));
         }
+        person(&claims)
+    }
+
+    /// Returns the claims of a token that the provider has signed for this client.
+    fn signed_claims(&self, token: &str) -> Result<Value, TokenFault> {
+        // Steps 6 to 8.
+        let payload = self.keys.verify(token)?;
+        let claims: Value =
+            serde_json::from_slice(&payload).map_err(|_| TokenFault::Invalid("the claims are not JSON"))?;
+        // Step 2.
+        if claims["iss"] != self.issuer {
+            return Err(TokenFault::Invalid("the token is from another provider"));
+        }
+        // Steps 3 to 5. With several audiences, `azp` has to name the client that the token was issued to.
+        let audiences = match &claims["aud"] {
+            Value::Array(all) => &all[..],
+            one => std::slice::from_ref(one),
+        };
+        let is_audience = audiences.iter().any(|audience| audience == self.client_id);
+        let is_party = claims["azp"] == self.client_id || (claims["azp"].is_null() && audiences.len() == 1);
+        if !is_audience || !is_party {
+            return Err(TokenFault::Invalid("the token is for another client"));
+        }
+        Ok(claims)
     }
 }
 
-fn decoded<T: DeserializeOwned>(part: &str) -> Option<T> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+fn person(claims: &Value) -> Result<Person, TokenFault> {
+    let text = |name: &str| claims[name].as_str().map(str::to_owned);
+    let subject = text("sub").filter(|subject| (1..=SUBJECT_MAX_BYTES).contains(&subject.len()));
+    Ok(Person {
+        subject: subject.ok_or(TokenFault::Invalid("the token has no valid subject"))?,
+        email: text("email"),
+        // Some providers send booleans as strings.
+        is_email_verified: claims["email_verified"] == true || claims["email_verified"] == "true",
+        name: text("preferred_username"),
+    })
+}
+
+/// Reads a time in seconds. Some providers send the number as a string, or an RFC 3339 timestamp.
+fn unix_time(claim: &Value) -> Option<i64> {
+    match claim.as_str() {
+        Some(text) => text.parse().ok().or_else(|| Some(text.parse::<jiff::Timestamp>().ok()?.as_second())),
+        None => claim.as_f64().map(|seconds| seconds as i64),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::jws::tests::{key_set, sign};
     use super::*;
     use larder_testkit::fuzz;
+    use serde_json::json;
+
+    const NOW_S: i64 = 1_767_225_600;
+
+    fn validator(keys: &KeySet) -> TokenValidator<'_> {
+        TokenValidator { issuer: "https://id.example", keys, client_id: "larder" }
+    }
+
+    /// Returns valid claims with `changes` applied. `null` removes a claim.
+    fn claims(changes: &Value) -> Value {
+        let mut claims = json!({
+            "iss": "https://id.example", "sub": "7", "aud": "larder", "exp": NOW_S + 1, "nonce": "n",
+        });
+        let all = claims.as_object_mut().expect("claims are an object");
+        all.extend(changes.as_object().expect("changes are an object").clone());
+        all.retain(|_, value| !value.is_null());
+        claims
+    }
+
+    fn token(seed: u8, changes: &Value) -> String {
+        sign(seed, &json!({ "alg": "EdDSA" }), &claims(changes))
+    }
+
+    fn validate(changes: &Value) -> Result<Person, TokenFault> {
+        validator(&key_set(1)).id_token(&token(1, changes), "n", NOW_S)
+    }
 
     #[test]
-    fn no_token_panics() {
-        let head = r#"{"alg":"RS256","kid":"1","typ":"JWT"}"#;
-        let claims =
-            r#"{"iss":"https://id.example","sub":"7","aud":["larder"],"exp":2000000000,"nonce":"n"}"#;
-        let metadata = r#"{"issuer":"https://id.example","authorization_endpoint":"https://id.example/a",
-            "jwks_uri":"https://id.example/k","response_types_supported":["code"],
-            "subject_types_supported":["public"],"id_token_signing_alg_values_supported":["RS256"]}"#;
-        let provider = serde_json::from_str(metadata).expect("the description is valid");
-        let (client_id, nonce) = (ClientId::new("larder".to_owned()), Nonce::new("n".to_owned()));
-        let purpose = TokenPurpose { provider: &provider, client_id: &client_id, nonce: &nonce, now_s: 0 };
-        fuzz(&[head, claims], |json| {
-            let part = URL_SAFE_NO_PAD.encode(json);
-            let known = URL_SAFE_NO_PAD.encode(head);
-            assert!(purpose.person(&format!("{part}.{part}.{part}")).is_err());
-            assert_eq!(purpose.person(&format!("{known}.{part}.{part}")).err(), Some(TokenFault::Unsigned));
-            if let Some(claims) = decoded::<Claims>(&part) {
-                let _ = purpose.other_purpose(&claims);
+    fn each_wrong_or_missing_claim_is_rejected() {
+        for (changes, reason) in [
+            (json!({ "iss": "https://id.example/" }), "another provider"),
+            (json!({ "iss": null }), "another provider"),
+            (json!({ "aud": "other" }), "another client"),
+            (json!({ "aud": null }), "another client"),
+            (json!({ "aud": [] }), "another client"),
+            (json!({ "aud": "other", "azp": "larder" }), "another client"),
+            (json!({ "aud": ["larder", "other"] }), "another client"),
+            (json!({ "aud": ["larder", "other"], "azp": "other" }), "another client"),
+            (json!({ "azp": "other" }), "another client"),
+            (json!({ "exp": NOW_S }), "expired"),
+            (json!({ "exp": "2026-01-01T00:00:00Z" }), "expired"),
+            (json!({ "exp": "inf" }), "expired"),
+            (json!({ "exp": null }), "expired"),
+            (json!({ "nonce": "other" }), "another login"),
+            (json!({ "nonce": null }), "another login"),
+            (json!({ "sub": "" }), "subject"),
+            (json!({ "sub": "7".repeat(SUBJECT_MAX_BYTES + 1) }), "subject"),
+            (json!({ "sub": null }), "subject"),
+        ] {
+            let fault = validate(&changes).expect_err(&changes.to_string());
+            assert!(fault.what().contains(reason), "{changes}: {fault:?}");
+        }
+        let forged = validator(&key_set(1)).id_token(&token(2, &json!({})), "n", NOW_S);
+        assert_eq!(forged, Err(TokenFault::Unsigned));
+    }
+
+    #[test]
+    fn the_variations_of_real_providers_are_accepted() {
+        for changes in [
+            json!({ "aud": ["larder"] }),
+            json!({ "aud": ["other", "larder"], "azp": "larder" }),
+            json!({ "exp": 2_000_000_000.5 }),
+            json!({ "exp": "2000000000" }),
+            json!({ "exp": "2026-01-01T00:00:01Z", "iat": "2026-01-01T00:00:00Z" }),
+            json!({ "phone_number": 49, "acr": 0, "email": [], "preferred_username": 1 }),
+        ] {
+            assert_eq!(validate(&changes).map(|person| person.subject), Ok("7".to_owned()), "{changes}");
+        }
+        for (claim, expected) in
+            [(json!(true), true), (json!("true"), true), (json!("false"), false), (Value::Null, false)]
+        {
+            let person = validate(&json!({ "email_verified": claim })).expect("the token is valid");
+            assert_eq!(person.is_email_verified, expected, "{claim}");
+        }
+    }
+
+    #[test]
+    fn user_info_is_plain_or_signed_and_about_the_same_person() {
+        let keys = key_set(1);
+        let email = |body: &str, subject: &str| {
+            validator(&keys).user_info(body.as_bytes(), subject).ok().and_then(|person| person.email)
+        };
+        let info = json!({ "sub": "7", "email": "ann@id.example" });
+        for body in [info.to_string(), token(1, &info)] {
+            assert_eq!(email(&body, "7").as_deref(), Some("ann@id.example"));
+            assert_eq!(email(&body, "8"), None);
+        }
+        assert_eq!(email(&token(2, &info), "7"), None);
+        assert_eq!(email(&token(1, &json!({ "email": "ann@id.example", "aud": "other" })), "7"), None);
+    }
+
+    #[test]
+    fn no_claims_panic() {
+        let keys = key_set(1);
+        let inputs = [json!({}), json!({ "exp": "2026-01-01T00:00:01+01:00", "aud": ["larder"] })];
+        fuzz(&inputs.map(|changes| claims(&changes).to_string()), |json| {
+            drop(validator(&keys).user_info(json, "7"));
+            if let Ok(claims) = serde_json::from_slice(json) {
+                drop(validator(&keys).id_token(&sign(1, &json!({ "alg": "EdDSA" }), &claims), "n", NOW_S));
             }
         });
     }

@@ -2,8 +2,11 @@
 //! through a browser use the same pages.
 //!
 //! - `pages` has the routes. `provider` asks who a person is, and `id_token` checks the answer.
+//! - `metadata` has the endpoints of the provider, and `jws` verifies signatures with its keys.
 
 mod id_token;
+mod jws;
+mod metadata;
 pub mod pages;
 pub mod provider;
 

@@ -85,11 +85,12 @@ async fn start(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let (address, begun) = match pages.call(|provider, _| provider.begin()).await {
+    let random = pages.auth.random;
+    let (address, begun) = match pages.call(move |provider, _| provider.begin(random)).await {
         Ok(begun) => begun,
         Err(error) => return pages.failed(&error),
     };
-    let secret = new_secret(pages.auth.random);
+    let secret = new_secret(random);
     let cookie = cookie::set_log_in(Some(&secret), pages.guard.is_secure(client, &headers));
     let log_in = LogIn { secret, to: target(&uri), stage: Stage::Away(begun) };
     pages.log_ins.add(log_in, client.address, Instant::now());
@@ -117,7 +118,7 @@ async fn finish(
     let links_by_email = pages.provider.settings.links_by_email;
     let sender = described(client.address, &headers);
     let identify = move |provider: &Provider, team: &Team| {
-        let identity = provider.identity(code, begun)?;
+        let identity = provider.identity(&code, &begun)?;
         let identity = ConfirmedIdentity { client: Some(sender), ..identity };
         let session = team.logins().begin_session_with(&identity, links_by_email)?;
         Ok((identity, session))

@@ -1,26 +1,26 @@
 //! The client of an OpenID provider: sends browsers there to log in, and asks for the identity of the person.
 //! All calls block.
 //!
-//! Sources: OpenID Connect Core 1.0 § 3.1 and Discovery 1.0; RFC 7636 (PKCE).
+//! Sources: OpenID Connect Core 1.0 § 3.1 (the authorization code flow); RFC 6749; RFC 7636 (PKCE).
 
-use super::id_token::{TokenFault, TokenPurpose};
+use super::id_token::{Person, TokenValidator};
+use super::jws::{KeySet, TokenFault};
+use super::metadata::Metadata;
+use crate::auth::pending_log_ins::new_secret;
+use crate::system::Random;
 use axum::body::Bytes;
-use http::{HeaderValue, StatusCode};
-use larder_core::{Error, Result};
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use http::{HeaderValue, Request, StatusCode, header, request};
+use larder_core::{Error, Result, percent};
 use larder_drive::Clock;
 use larder_gate::client::HttpClient;
 use larder_team::ConfirmedIdentity;
-use openidconnect::core::{
-    CoreAuthenticationFlow, CoreClient, CoreClientAuthMethod, CoreProviderMetadata, CoreUserInfoClaims,
-};
-use openidconnect::{
-    AccessToken, AuthType, AuthorizationCode, ClientId, ClientSecret, CsrfToken, DiscoveryError,
-    EndpointMaybeSet, EndpointNotSet, EndpointSet, HttpRequest, HttpResponse, IssuerUrl, Nonce,
-    PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, Scope, SubjectIdentifier,
-};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -31,20 +31,18 @@ const KNOWN_FOR: Duration = Duration::from_secs(24 * 3600);
 const PAUSE: Duration = Duration::from_secs(2);
 /// The most time for a request, with its answer. Other log-ins may have to wait for it.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// The longest id of a person. Source: OpenID Connect Core 1.0 § 2.
-const SUBJECT_MAX_BYTES: usize = 255;
 
 /// Settings of log-ins with a provider.
 #[derive(Clone, Debug)]
 pub struct ProviderSettings {
     /// The URL of the provider, with or without a slash at its end.
-    pub issuer: IssuerUrl,
+    pub issuer: String,
     /// The id that the provider has given to this server.
-    pub client_id: ClientId,
+    pub client_id: String,
     /// The secret that belongs to it, if there is one.
     pub client_secret: Option<ClientSecret>,
     /// The URL at which browsers come back.
-    pub redirect: RedirectUrl,
+    pub redirect: String,
     /// The name of the provider, as people know it.
     pub label: String,
     /// True if a verified e-mail address is enough to log in as the user who has it here.
@@ -53,27 +51,43 @@ pub struct ProviderSettings {
     pub allows_sign_up: bool,
 }
 
+/// The password of this server at the provider. Debug output hides it.
+#[derive(Clone)]
+pub struct ClientSecret(pub String);
+
+impl fmt::Debug for ClientSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClientSecret(..)")
+    }
+}
+
 /// An OpenID provider, with what is known of it.
 pub struct Provider {
     pub(crate) settings: ProviderSettings,
-    web: HttpClient,
-    known: Mutex<ProviderDescription>,
+    http: HttpClient,
+    cache: Mutex<DiscoveryCache>,
 }
 
 #[derive(Default)]
-struct ProviderDescription {
-    /// The addresses and keys of the provider.
-    metadata: Option<Arc<CoreProviderMetadata>>,
-    /// When the provider was last asked for them.
+struct DiscoveryCache {
+    discovered: Option<Arc<Discovered>>,
+    /// When discovery was last attempted.
     asked: Option<Instant>,
+}
+
+/// The endpoints and keys of a provider.
+struct Discovered {
+    metadata: Metadata,
+    keys: KeySet,
 }
 
 /// A log-in for which a browser went to the provider. It fits only one answer.
 pub(crate) struct PendingLogIn {
     /// The state that the browser has to bring back.
     pub state: String,
-    nonce: Nonce,
-    verifier: PkceCodeVerifier,
+    nonce: String,
+    /// The PKCE code verifier.
+    verifier: String,
 }
 
 /// The answer of a provider after a log-in.
@@ -83,40 +97,28 @@ struct Tokens {
     id_token: String,
 }
 
-/// The client of `openidconnect`, with the addresses that the provider has named.
-type Client = CoreClient<
-    EndpointSet,
-    EndpointNotSet,
-    EndpointNotSet,
-    EndpointNotSet,
-    EndpointMaybeSet,
-    EndpointMaybeSet,
->;
-
 impl Provider {
     /// Prepares log-ins. The provider need not be reachable yet.
     ///
     /// # Errors
     /// `Invalid` for a URL without a host.
     pub fn new(settings: ProviderSettings) -> Result<Self> {
-        let web = HttpClient::confined(&settings.issuer, Vec::new())?;
-        Ok(Self { settings, web, known: Mutex::default() })
+        let http = HttpClient::confined(&settings.issuer, Vec::new())?;
+        Ok(Self { settings, http, cache: Mutex::default() })
     }
 
     /// Begins a log-in. Returns the address to which the browser goes, too.
     ///
     /// # Errors
     /// `Unavailable` if the provider does not describe itself, and if it names forbidden addresses.
-    pub(crate) fn begin(&self) -> Result<(String, PendingLogIn)> {
-        let client = self.client(&*self.metadata(false)?);
-        let flow = CoreAuthenticationFlow::AuthorizationCode;
-        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
-        let (url, state, nonce) = client
-            .authorize_url(flow, CsrfToken::new_random, Nonce::new_random)
-            .add_scopes(["email", "profile"].map(|scope| Scope::new(scope.to_owned())))
-            .set_pkce_challenge(challenge)
-            .url();
-        Ok((url.to_string(), PendingLogIn { state: state.into_secret(), nonce, verifier }))
+    pub(crate) fn begin(&self, random: Random) -> Result<(String, PendingLogIn)> {
+        let discovered = self.discovered(false)?;
+        let begun = PendingLogIn {
+            state: new_secret(random),
+            nonce: new_secret(random),
+            verifier: new_secret(random),
+        };
+        Ok((self.settings.authorization_url(&discovered.metadata, &begun), begun))
     }
 
     /// Returns the identity that has logged in. `code` is the code that the browser brought back with the
@@ -125,145 +127,172 @@ impl Provider {
     /// # Errors
     /// `Denied` if the provider does not confirm the log-in with valid tokens; `Unavailable` if it does not
     /// describe itself.
-    pub(crate) fn identity(&self, code: String, begun: PendingLogIn) -> Result<ConfirmedIdentity> {
-        let metadata = self.metadata(false)?;
-        let client = self.client(&metadata);
-        let Tokens { access_token, id_token } = self.tokens(&client, code, begun.verifier)?;
-        let person = |provider: &CoreProviderMetadata| {
-            let now_s = Clock::system().now().secs();
-            let client_id = &self.settings.client_id;
-            TokenPurpose { provider, client_id, nonce: &begun.nonce, now_s }.person(&id_token)
+    pub(crate) fn identity(&self, code: &str, begun: &PendingLogIn) -> Result<ConfirmedIdentity> {
+        let mut discovered = self.discovered(false)?;
+        let tokens = self.tokens(&discovered.metadata, code, &begun.verifier);
+        let tokens = tokens.map_err(|error| unconfirmed().with_source(error))?;
+        let validate = |discovered: &Discovered| {
+            self.validator(discovered).id_token(&tokens.id_token, &begun.nonce, Clock::system().now().secs())
         };
-        let person = match person(&metadata) {
-            Err(TokenFault::Unsigned) => person(&*self.metadata(true)?),
-            checked => checked,
-        };
-        let person = person.map_err(|fault| unconfirmed().with_source(Error::invalid(fault.what())))?;
-        let subject = person.subject.clone();
-        if subject.is_empty() || subject.len() > SUBJECT_MAX_BYTES {
-            return Err(unconfirmed());
+        let mut validated = validate(&discovered);
+        if matches!(validated, Err(TokenFault::Unsigned)) {
+            // The provider may have rotated its keys (Core § 10.1.1).
+            discovered = self.discovered(true)?;
+            validated = validate(&discovered);
         }
-        let mut email = person.email().map(str::to_owned);
-        let mut is_verified = person.has_verified_email();
-        let is_person = SubjectIdentifier::new(subject.clone());
-        if email.is_none()
+        let mut person = validated.map_err(|fault| unconfirmed().with_source(fault.what()))?;
+        // Some providers leave the email address out of the token. A user who is already linked needs none.
+        if person.email.is_none()
             && self.settings.links_by_email
-            && let Ok(asked) = client.user_info(AccessToken::new(access_token.clone()), Some(is_person))
+            && let Some(endpoint) = &discovered.metadata.userinfo_endpoint
         {
-            // `openidconnect` panics if the token does not fit into a header.
-            if HeaderValue::from_str(&access_token).is_err() {
-                return Err(Error::denied("the identity provider sent an invalid access token"));
-            }
-            // Some providers leave the address out of the token. A user who is linked needs none.
-            let found: Result<CoreUserInfoClaims, _> = asked.request(&|request: HttpRequest| {
-                let answer = self.send(request)?;
-                Ok::<_, Error>(answer.map(needed_claims))
-            });
-            match found.map_err(|error| Error::unavailable("no e-mail address").with_source(error)) {
-                Ok(found) => {
-                    email = found.email().map(|email| email.as_str().to_owned());
-                    is_verified = found.email_verified() == Some(true);
-                }
+            let bearer = HeaderValue::try_from(format!("Bearer {}", tokens.access_token))
+                .map_err(|_| Error::denied("the identity provider sent an invalid access token"))?;
+            let request = Request::get(endpoint).header(header::AUTHORIZATION, bearer);
+            match self.user_info(&discovered, request, &person.subject) {
+                Ok(info) => (person.email, person.is_email_verified) = (info.email, info.is_email_verified),
                 Err(error) => tracing::warn!(%error, "log-in without an address"),
             }
         }
-        let label = person.name().or(email.as_deref()).unwrap_or(&subject).to_owned();
-        let email = email.filter(|_| is_verified);
-        let issuer = metadata.issuer().as_str().to_owned();
+        let Person { subject, email, is_email_verified, name } = person;
+        let label = name.or_else(|| email.clone()).unwrap_or_else(|| subject.clone());
+        let email = email.filter(|_| is_email_verified);
+        let issuer = discovered.metadata.issuer.clone();
         Ok(ConfirmedIdentity { issuer, subject, email, label, client: None })
     }
 
-    /// Exchanges the code of a log-in for tokens.
-    fn tokens(&self, client: &Client, code: String, verifier: PkceCodeVerifier) -> Result<Tokens> {
-        let asked = client.exchange_code(AuthorizationCode::new(code));
-        let asked = asked.map_err(|error| unconfirmed().with_source(error))?;
-        let content = Mutex::new(Vec::new());
-        let send = |request: HttpRequest| {
-            let answer = self.send(request)?;
-            if answer.status() == StatusCode::OK {
-                content.lock().clone_from(answer.body());
-            }
-            Ok::<_, Error>(answer)
-        };
-        // `openidconnect` refuses an answer because of fields that no one reads here, such as a time as text.
-        let answered = asked.set_pkce_verifier(verifier).request(&send);
-        serde_json::from_slice(&content.lock()).map_err(|_| match answered {
-            Ok(_) => unconfirmed(),
-            Err(error) => unconfirmed().with_source(error),
-        })
+    fn validator<'a>(&'a self, discovered: &'a Discovered) -> TokenValidator<'a> {
+        let Discovered { metadata, keys } = discovered;
+        TokenValidator { issuer: &metadata.issuer, keys, client_id: &self.settings.client_id }
     }
 
-    /// Returns the addresses and keys of the provider. Asks for them if `needs_new`, or if they are old, but
-    /// then not too often.
-    fn metadata(&self, needs_new: bool) -> Result<Arc<CoreProviderMetadata>> {
+    /// Exchanges an authorization code for tokens.
+    fn tokens(&self, metadata: &Metadata, code: &str, verifier: &str) -> Result<Tokens> {
+        let (request, body) = self.settings.token_request(metadata, code, verifier);
+        // The parser's error could quote a token, so it is left out.
+        serde_json::from_slice(&self.send(request, body)?)
+            .map_err(|_| Error::invalid("invalid token response"))
+    }
+
+    fn user_info(&self, discovered: &Discovered, request: request::Builder, subject: &str) -> Result<Person> {
+        let body = self.send(request, String::new())?;
+        self.validator(discovered).user_info(&body, subject).map_err(|fault| Error::invalid(fault.what()))
+    }
+
+    /// Returns the endpoints and keys of the provider. Requests them again if `needs_new`, or if they are
+    /// old, but then not too often.
+    fn discovered(&self, needs_new: bool) -> Result<Arc<Discovered>> {
         // Held during the request, so that others wait for its result and do not send another one.
-        let mut known = self.known.lock();
-        let age = known.asked.map(|asked| asked.elapsed());
+        let mut cache = self.cache.lock();
+        let age = cache.asked.map(|asked| asked.elapsed());
         // Only a token of the provider itself needs new keys, so strangers do not cause that.
         let is_pausing = !needs_new && age.is_some_and(|age| age < PAUSE);
         let is_old = needs_new || age.is_none_or(|age| age >= KNOWN_FOR);
-        if let Some(metadata) = known.metadata.as_ref().filter(|_| is_pausing || !is_old) {
-            return Ok(metadata.clone());
+        if let Some(discovered) = cache.discovered.as_ref().filter(|_| is_pausing || !is_old) {
+            return Ok(discovered.clone());
         }
         if is_pausing {
             return Err(Error::unavailable("the provider did not answer a moment ago"));
         }
         let found = self.discover();
-        known.asked = Some(Instant::now());
+        cache.asked = Some(Instant::now());
         let found = match found {
             Ok(found) => Arc::new(found),
             Err(error) => {
                 let error = Error::unavailable("the provider does not describe itself").with_source(error);
-                let Some(old) = known.metadata.clone() else { return Err(error) };
+                let Some(old) = cache.discovered.clone() else { return Err(error) };
                 tracing::warn!(%error, "old keys used for log-in");
                 old
             }
         };
-        known.metadata = Some(found.clone());
+        cache.discovered = Some(found.clone());
         Ok(found)
     }
 
-    /// Asks the provider for its addresses and keys. Providers differ in whether their URL ends with a slash,
-    /// and people often copy the other spelling.
-    fn discover(&self) -> Result<CoreProviderMetadata, DiscoveryError<Error>> {
-        let send = |request: HttpRequest| self.send(request);
+    fn discover(&self) -> Result<Discovered> {
         let issuer = &self.settings.issuer;
-        match CoreProviderMetadata::discover(issuer, &send) {
-            Err(DiscoveryError::Validation(why)) => {
-                let other = match issuer.strip_suffix('/') {
-                    Some(shorter) => shorter.to_owned(),
-                    None => format!("{}/", issuer.as_str()),
-                };
-                let other = IssuerUrl::new(other).map_err(|_| DiscoveryError::Validation(why))?;
-                CoreProviderMetadata::discover(&other, &send)
-            }
-            found => found,
+        let metadata =
+            Metadata::parse(&self.send(Request::get(Metadata::url(issuer)), String::new())?, issuer)?;
+        let keys = serde_json::from_slice(&self.send(Request::get(&metadata.jwks_uri), String::new())?);
+        let keys = keys.map_err(|error| Error::invalid("invalid key set").with_source(error))?;
+        Ok(Discovered { metadata, keys })
+    }
+
+    /// Sends a request, and returns the body of a successful response. Must run on a blocking thread of the
+    /// runtime.
+    fn send(&self, request: request::Builder, body: String) -> Result<Bytes> {
+        let request = request.header(header::ACCEPT, "application/json").body(Bytes::from(body));
+        let request = request.map_err(|error| Error::invalid("invalid endpoint").with_source(error))?;
+        let url = request.uri().clone();
+        let response = Handle::current().block_on(self.http.fetch(request, ANSWER_WITHIN))?;
+        if response.status() == StatusCode::OK {
+            return Ok(response.into_body());
         }
-    }
-
-    /// Sends a request of `openidconnect`. Must run on a blocking thread of the runtime.
-    fn send(&self, request: HttpRequest) -> Result<HttpResponse> {
-        let answered = Handle::current().block_on(self.web.fetch(request.map(Bytes::from), ANSWER_WITHIN));
-        answered.map(|answer| answer.map(Vec::from))
-    }
-
-    fn client(&self, metadata: &CoreProviderMetadata) -> Client {
-        let ProviderSettings { client_id, client_secret, redirect, .. } = &self.settings;
-        // HTTP Basic is usual unless the provider says something else.
-        let methods = metadata.token_endpoint_auth_methods_supported();
-        let is_basic = methods.is_none_or(|all| all.contains(&CoreClientAuthMethod::ClientSecretBasic));
-        let how = if is_basic { AuthType::BasicAuth } else { AuthType::RequestBody };
-        CoreClient::from_provider_metadata(metadata.clone(), client_id.clone(), client_secret.clone())
-            .set_redirect_uri(redirect.clone())
-            .set_auth_type(how)
+        // These fields tell the operator about a wrong secret, for example (RFC 6749 § 5.2).
+        let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let mut what = format!("{url} responded with {}", response.status());
+        for name in ["error", "error_description"] {
+            if let Some(text) = problem[name].as_str() {
+                what += &format!(": {text:?}");
+            }
+        }
+        Err(Error::unavailable(what))
     }
 }
 
-/// Returns what a provider says about a person, without what no one reads here. That may have any type.
-fn needed_claims(content: Vec<u8>) -> Vec<u8> {
-    let Ok(mut claims) = serde_json::from_slice::<Map<String, Value>>(&content) else { return content };
-    claims.retain(|name, _| ["sub", "email", "email_verified"].contains(&name.as_str()));
-    Value::Object(claims).to_string().into_bytes()
+impl ProviderSettings {
+    /// Returns the URL at which a browser logs in (Core § 3.1.2.1, RFC 7636 § 4.3).
+    fn authorization_url(&self, metadata: &Metadata, begun: &PendingLogIn) -> String {
+        let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&begun.verifier));
+        let query = form(&[
+            ("response_type", "code"),
+            ("client_id", &self.client_id),
+            ("redirect_uri", &self.redirect),
+            ("scope", "openid email profile"),
+            ("state", &begun.state),
+            ("nonce", &begun.nonce),
+            ("code_challenge", &challenge),
+            ("code_challenge_method", "S256"),
+        ]);
+        // The endpoint's own query has to be kept (RFC 6749 § 3.1).
+        let endpoint = &metadata.authorization_endpoint;
+        let separator = if endpoint.contains('?') { '&' } else { '?' };
+        format!("{endpoint}{separator}{query}")
+    }
+
+    /// Returns the head and the body of a token request (Core § 3.1.3.1, RFC 7636 § 4.5).
+    fn token_request(&self, metadata: &Metadata, code: &str, verifier: &str) -> (request::Builder, String) {
+        let mut request = Request::post(&metadata.token_endpoint)
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let mut fields: Vec<(&str, &str)> = vec![
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("code_verifier", verifier),
+            ("redirect_uri", &self.redirect),
+        ];
+        // RFC 6749 § 2.3.1, which encodes both parts before it joins them.
+        match &self.client_secret {
+            Some(ClientSecret(secret)) if metadata.accepts_basic_auth() => {
+                let credentials =
+                    format!("{}:{}", percent::encoded(&self.client_id), percent::encoded(secret));
+                request =
+                    request.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
+            }
+            Some(ClientSecret(secret)) => {
+                fields.push(("client_id", &self.client_id));
+                fields.push(("client_secret", secret));
+            }
+            None => fields.push(("client_id", &self.client_id)),
+        }
+        (request, form(&fields))
+    }
+}
+
+/// Encodes fields as a query or as the body of a form.
+fn form(fields: &[(&str, &str)]) -> String {
+    let fields: Vec<String> =
+        fields.iter().map(|(name, value)| format!("{name}={}", percent::encoded(value))).collect();
+    fields.join("&")
 }
 
 fn unconfirmed() -> Error {
@@ -272,20 +301,66 @@ fn unconfirmed() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use super::super::metadata::tests::metadata_with;
     use super::*;
     use larder_testkit::fuzz;
+    use serde_json::json;
+
+    fn settings(secret: Option<&str>) -> ProviderSettings {
+        ProviderSettings {
+            issuer: "https://id.example/home".to_owned(),
+            client_id: "a:b".to_owned(),
+            client_secret: secret.map(|secret| ClientSecret(secret.to_owned())),
+            redirect: "https://d.example/c".to_owned(),
+            label: String::new(),
+            links_by_email: false,
+            allows_sign_up: false,
+        }
+    }
+
+    /// The verifier and its challenge are from RFC 7636, appendix B.
+    #[test]
+    fn the_authorization_url_has_a_pkce_challenge_and_keeps_the_query_of_the_endpoint() {
+        let metadata = metadata_with("authorization_endpoint", json!("https://id.example/a?p=1"));
+        let verifier = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk".to_owned();
+        let begun = PendingLogIn { state: "s".to_owned(), nonce: "n".to_owned(), verifier };
+        assert_eq!(
+            settings(None).authorization_url(&metadata.expect("the metadata is valid"), &begun),
+            "https://id.example/a?p=1&response_type=code&client_id=a%3Ab\
+             &redirect_uri=https%3A%2F%2Fd.example%2Fc&scope=openid%20email%20profile&state=s&nonce=n\
+             &code_challenge=E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM&code_challenge_method=S256"
+        );
+    }
 
     #[test]
-    fn no_answer_of_a_provider_panics() {
-        let claims = r#"{"iss":"https://id.example","sub":"7","aud":["larder"],"exp":2000000000,"nonce":"n",
-            "iat":"2026-01-01T00:00:00Z","email":"ann@id.example","email_verified":"true","name#de":"Ann"}"#;
-        let metadata = r#"{"issuer":"https://id.example","authorization_endpoint":"https://id.example/a",
-            "jwks_uri":"https://id.example/k","response_types_supported":["code"],
-            "subject_types_supported":["public"],"id_token_signing_alg_values_supported":["RS256"]}"#;
-        fuzz(&[claims, metadata], |json| {
-            drop(serde_json::from_slice::<CoreProviderMetadata>(json));
-            drop(CoreUserInfoClaims::from_json::<Error>(json, None));
-            drop(serde_json::from_slice::<Tokens>(json));
-        });
+    fn the_client_authenticates_in_the_way_that_the_provider_supports() {
+        let common = "grant_type=authorization_code&code=x%26y&code_verifier=v\
+                      &redirect_uri=https%3A%2F%2Fd.example%2Fc";
+        let basic = format!("Basic {}", STANDARD.encode("a%3Ab:s%26t"));
+        for (methods, secret, authorization, fields) in [
+            (Value::Null, Some("s&t"), Some(basic.as_str()), ""),
+            (json!(["client_secret_post", "client_secret_basic"]), Some("s&t"), Some(basic.as_str()), ""),
+            (json!(["client_secret_post"]), Some("s&t"), None, "&client_id=a%3Ab&client_secret=s%26t"),
+            (Value::Null, None, None, "&client_id=a%3Ab"),
+        ] {
+            let metadata =
+                metadata_with("token_endpoint_auth_methods_supported", methods).expect("it is valid");
+            let (request, body) = settings(secret).token_request(&metadata, "x&y", "v");
+            let sent = request.headers_ref().expect("the request is valid").get(header::AUTHORIZATION);
+            assert_eq!(sent.and_then(|value| value.to_str().ok()), authorization);
+            assert_eq!(body, format!("{common}{fields}"));
+        }
+    }
+
+    #[test]
+    fn debug_output_hides_the_secret() {
+        assert!(!format!("{:?}", settings(Some("hunter2"))).contains("hunter2"));
+    }
+
+    #[test]
+    fn no_token_response_panics() {
+        let valid = r#"{"access_token":"a","token_type":"Bearer","expires_in":"300","id_token":"a.b.c"}"#;
+        assert!(serde_json::from_str::<Tokens>(valid).is_ok());
+        fuzz(&[valid], |json| serde_json::from_slice::<Tokens>(json).is_ok());
     }
 }

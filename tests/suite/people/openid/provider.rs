@@ -260,5 +260,11 @@ fn merged(mut usual: Value, changes: &Value) -> Value {
 
 /// Returns the fields of a form or a query.
 fn fields(text: &str) -> HashMap<String, String> {
-    openidconnect::url::form_urlencoded::parse(text.as_bytes()).into_owned().collect()
+    let decode = |text: &str| {
+        let text = text.replace('+', " ");
+        let bytes = larder_core::percent::decoded(text.as_bytes()).expect("the field is percent-encoded");
+        String::from_utf8_lossy(&bytes).into_owned()
+    };
+    let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (decode(name), decode(value))).collect()
 }
