@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     /// URLs, and where they store the object `a/1`.
-    const VALID: [[&str; 2]; 7] = [
+    const VALID: [[&str; 2]; 8] = [
         ["s3://photos", "https://photos.s3.us-east-1.amazonaws.com/a/1"],
         [
             "s3://photos/my drive/?region=eu-west-1",
@@ -176,6 +176,7 @@ mod tests {
         ["s3://photos?region=cn-north-1", "https://photos.s3.cn-north-1.amazonaws.com.cn/a/1"],
         ["s3://photos/p/q?endpoint=s3.example/", "https://s3.example/photos/p/q/a/1"],
         ["s3://photos/?region=garage&endpoint=http://[::1]:3900", "http://[::1]:3900/photos/a/1"],
+        ["s3://photos?endpoint=xn--bcher-kva.example", "https://xn--bcher-kva.example/photos/a/1"],
         ["s3://photos?endpoint=https://example.org/s3", "https://example.org/s3/photos/a/1"],
     ];
 
