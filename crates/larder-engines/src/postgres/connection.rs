@@ -1,6 +1,7 @@
 //! Runs statements at the host of a database that accepts writes. A statement that fails may have happened,
 //! and may even happen later. So each one must do no harm if it runs twice, or after the next one.
 
+use super::tls_stream::Connector;
 use super::url::PostgresUrl;
 use larder_core::{Error, Result};
 use std::collections::HashMap;
@@ -12,7 +13,6 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Config, Row, Statement};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// Maximum time for one host to accept a connection.
 const CONNECT_WAIT: Duration = Duration::from_secs(2);
@@ -74,7 +74,7 @@ impl Drop for Driver {
 /// The hosts of a database, and the name of a drive there.
 pub(super) struct Database {
     pub url: PostgresUrl,
-    tls: MakeRustlsConnect,
+    tls: Connector,
     /// The host that the next connection tries first.
     first: AtomicUsize,
     /// The statements that have failed.

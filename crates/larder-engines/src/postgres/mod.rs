@@ -1,6 +1,7 @@
 //! PostgreSQL holds the tail of a drive's log, and decides which server owns the drive.
 //!
 //! - `url` reads the address of a database, and `tls` decides which certificates are trusted there.
+//!   `tls_stream` encrypts the connection.
 //! - `connection` runs statements, each with a time limit, at the host that accepts writes.
 //! - `candidate` makes the tables, watches the owner of a drive, and takes over.
 //! - `ownership` is one take-over: its lease, and its rows of the tail.
@@ -13,6 +14,7 @@ mod candidate;
 mod connection;
 mod ownership;
 mod tls;
+mod tls_stream;
 mod url;
 
 pub use candidate::{Applicant, Candidate, OwnerState};

@@ -1,5 +1,6 @@
 //! Decides which certificates of a database are trusted. As in libpq, only `sslmode=verify-full` checks them.
 
+use super::tls_stream::Connector;
 use larder_core::{Error, Result};
 use larder_gate::client::{system_certificates, tls_builder};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -9,7 +10,6 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// What has to sign the certificate of a database.
 #[derive(Clone)]
@@ -22,14 +22,14 @@ pub(super) enum TlsMode {
 }
 
 impl TlsMode {
-    pub(super) fn connector(&self) -> Result<MakeRustlsConnect> {
+    pub(super) fn connector(&self) -> Result<Connector> {
         let config = tls_builder()?;
         let trusted = match self {
             Self::Unverified => {
                 let any =
                     Arc::new(AnyCertificate(config.crypto_provider().signature_verification_algorithms));
                 let config = config.dangerous().with_custom_certificate_verifier(any);
-                return Ok(MakeRustlsConnect::new(config.with_no_client_auth()));
+                return Ok(Connector::new(config.with_no_client_auth()));
             }
             Self::System => system_certificates(),
             Self::Roots(file) => CertificateDer::pem_file_iter(file)
@@ -38,7 +38,7 @@ impl TlsMode {
         };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted);
-        Ok(MakeRustlsConnect::new(config.with_root_certificates(roots).with_no_client_auth()))
+        Ok(Connector::new(config.with_root_certificates(roots).with_no_client_auth()))
     }
 }
 
