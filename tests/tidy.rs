@@ -7,7 +7,6 @@ mod tidy {
     pub mod ceilings;
     pub mod habits;
     pub mod lines;
-    pub mod messages;
     pub mod modules;
     pub mod names;
     pub mod pages;
@@ -60,9 +59,6 @@ const RANKS: [(&str, u8); 22] = [
 
 /// The list of banned phrases, which cannot follow its own rule.
 const PHRASES: &str = "tests/tidy/words.rs";
-
-/// The words that `larder doctor --bundle` shows.
-const BUNDLE_WORDS: &str = "crates/larder/cli/commands/doctor/words.txt";
 
 /// Banned pieces of code, each with the reason. They are split so that this file does not contain them.
 const BANNED: [(&str, &str); 8] = [
@@ -137,13 +133,6 @@ fn every_dependency_has_a_comment() {
 #[test]
 fn modules_have_no_cycles() {
     fail_on(tidy::modules::cycles(&sources(root(), &["crates"])));
-}
-
-#[test]
-fn messages_of_the_log_are_shown_in_reports() {
-    let words = std::fs::read_to_string(root().join(BUNDLE_WORDS)).expect("the list of words is read");
-    let faults = tidy::messages::unlisted(&product(), &words);
-    assert!(faults.is_empty(), "add these words to {BUNDLE_WORDS}:\n{}", faults.join("\n"));
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! - `copy_record` is what a data directory remembers of its copy.
 //! - `database` has the setting of a drive with several servers.
 //! - `paths` finds the directories of this user. `data_directory` creates and checks that of a drive.
-//! - `logging` starts the log; `shown` lists the settings for a report, and `recorded` for the audit log.
+//! - `logging` starts the log; `recorded` lists the settings for the audit log.
 
 mod certificate;
 pub mod copy;
@@ -21,7 +21,6 @@ pub mod paths;
 mod provider;
 pub mod recorded;
 pub mod server;
-pub mod shown;
 
 use copy_record::DriveCopy;
 use larder_core::{DAY_NS, Error, Result};

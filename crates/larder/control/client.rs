@@ -279,8 +279,8 @@ fn talk(
 /// Returns true for requests that change nothing. A stopped process would carry out others once it continues,
 /// although the command has failed.
 fn may_give_up(request: &ControlRequest) -> bool {
-    use ControlRequest::{Metrics, Push, Settings, Status, Why, WhyFetched};
-    matches!(request, Status { .. } | Settings | Metrics | Push { .. } | Why { .. } | WhyFetched { .. })
+    use ControlRequest::{Metrics, Push, Status, Why, WhyFetched};
+    matches!(request, Status { .. } | Metrics | Push { .. } | Why { .. } | WhyFetched { .. })
 }
 
 /// A connection to a process that may be stopped by SIGSTOP. Reads fail then, instead of waiting. The stream

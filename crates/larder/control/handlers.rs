@@ -42,8 +42,6 @@ pub struct DaemonParts {
     /// The process ends with its last mount, because it does nothing else.
     pub only_mounts: bool,
     pub metrics: Arc<Metrics>,
-    /// The settings of this process, without those that are private.
-    pub settings: Value,
 }
 
 /// Executes requests.
@@ -130,7 +128,6 @@ impl Operator {
             ControlRequest::Why { path } => encoded(residency::why(opened, &DrivePath::parse(path)?)),
             ControlRequest::Free { path } => encoded(residency::free(opened, &DrivePath::parse(path)?)),
             ControlRequest::Metrics => encoded(self.metrics()),
-            ControlRequest::Settings => encoded(Ok(self.daemon.as_ref().map(|daemon| &daemon.settings))),
             ControlRequest::Limit { who, limits, link } => encoded(self.limit(who, &limits, link)),
             ControlRequest::Mount { source, dir, options, ways: policy } => {
                 encoded(self.mount(source, dir, &options, policy))

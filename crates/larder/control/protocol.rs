@@ -40,8 +40,6 @@ pub enum ControlRequest {
     },
     /// Return the metrics of the process, as text for Prometheus.
     Metrics,
-    /// Return the settings of the process, without those that are private.
-    Settings,
     /// Show local changes that are not sent to the server yet.
     Push {
         /// Maximum time to wait until all are sent, in milliseconds.

@@ -155,13 +155,10 @@ impl CommandState {
 
 /// Returns true for the requests that an operator needs most when the database is away.
 fn is_about_process(request: &ControlRequest) -> bool {
-    use ControlRequest::{Copy, Metrics, Settings, Status};
+    use ControlRequest::{Copy, Metrics, Status};
     matches!(
         request,
-        Status { path: None }
-            | Metrics
-            | Settings
-            | Copy { request: CopyRequest::Status | CopyRequest::Send }
+        Status { path: None } | Metrics | Copy { request: CopyRequest::Status | CopyRequest::Send }
     )
 }
 

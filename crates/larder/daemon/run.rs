@@ -9,7 +9,6 @@ use super::{sd_notify, upkeep};
 use crate::config::StoreSettings;
 use crate::config::recorded::recorded;
 use crate::config::server::ServerSettings;
-use crate::config::shown::shown;
 use crate::control::handlers::{DaemonParts, Operator};
 use crate::control::{client, rest, server};
 use crate::drive::mounts::{Mounts, make_mount_point, mount_again, warn_of_abandoned};
@@ -161,7 +160,6 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
         mounts,
         only_mounts: !serves && !publishes,
         metrics,
-        settings: shown(&plan.store, plan.http.as_ref()),
     };
     let operator = Arc::new(Operator::of_daemon(opened, parts));
     let earlier = operator.clone();

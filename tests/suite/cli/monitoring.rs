@@ -1,12 +1,11 @@
-//! Tests the metrics and the archive of `doctor --bundle`, with a real mount and real sockets.
+//! Tests the metrics, with a real mount and real sockets.
 
 use crate::support::http::Client;
 use crate::support::remote::{MIB, World, errno, names};
-use crate::support::server::{PASSWORD, Place};
-use crate::support::{process, soon};
+use crate::support::server::Place;
+use crate::support::soon;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 /// The page that lists all metrics.
 const GUIDE: &str = include_str!("../../../docs/guide/monitoring.md");
@@ -190,79 +189,4 @@ fn a_debug_log_names_the_step_of_a_device() {
     let is_named = || world.device.log().lines().any(|line| line.contains("push{entry="));
     assert!(crate::support::soon(is_named), "the log names no step:\n{}", world.device.log());
     world.end(device);
-}
-
-/// Private text that the test puts wherever Larder could pick it up.
-const SECRETS: [&str; 9] = [
-    "fluffy-kitten-93",
-    "Quetzalcoatl",
-    "zebrastripes",
-    "tok_5c8f1e77",
-    "deadbeef",
-    "marmalade",
-    "hunter2",
-    "xylophone.example",
-    "203.0.113.77",
-];
-
-#[test]
-fn a_bundle_contains_no_secrets() {
-    let [password, file, user, token, key, folder, url_password, host, peer] = SECRETS;
-    let place = Place::new().with(&["--trusted-proxy", peer]);
-    let place = place.configured(&format!("indexers = [\"{folder}\"]\n"));
-    let server = place.start();
-    let add = place.command(&["user", "add", user, "--password-stdin"]);
-    process::start(&mut { add }).feed(password.as_bytes()).finish(60).ok();
-    server.client().ok("PUT", &format!("/dav/home/{file}"), &[], password.as_bytes());
-    place.run(&["limit", "--user", user, "--down", "1MiB/s"], 60).ok();
-    // What no release logs on purpose: the archive must not depend on that.
-    let lines = format!(
-        "2026-12-19T10:11:12Z  WARN request{{method=GET path=\"/dav/home/{file}\" user=\"{user}\"}}: \
-         larder_dav::failure: request failed error=https://{user}:{url_password}@{host}/home: timed out\n\
-         peer={peer} Authorization: Bearer {token}\nkey {}\nUser     {user}, password {password}\n{folder}\n",
-        key.repeat(8)
-    );
-    fs::write(place.data().join("larder.log"), &lines).expect("the log is written");
-    let bin = place.path("bin");
-    fs::create_dir(&bin).expect("the folder is created");
-    fs::write(bin.join("journalctl"), format!("#!/bin/sh\ncat <<'END'\n{lines}END\n"))
-        .expect("the program is written");
-    fs::set_permissions(bin.join("journalctl"), fs::Permissions::from_mode(0o755))
-        .expect("the mode is changed");
-
-    let bundle = place.path(&format!("{folder}.tar"));
-    let into_bundle = format!("--bundle={}", bundle.display());
-    let mut command = place.command(&["doctor", &into_bundle]);
-    let path = format!("{}:{}", bin.display(), crate::support::setting("PATH").expect("PATH is set"));
-    command.env("PATH", path).env("LARDER_LOG", format!("warn,{token}=debug"));
-    let done = process::run(&mut command, 60).ok();
-    assert!(done.stdout.contains(bundle.to_str().expect("the path is UTF-8")), "{done}");
-    assert_eq!(fs::metadata(&bundle).expect("the archive exists").permissions().mode() & 0o777, 0o600);
-
-    let unpacked = place.path("unpacked");
-    fs::create_dir(&unpacked).expect("the folder is created");
-    let [from, to] = [&bundle, &unpacked].map(|path| path.to_str().expect("the path is UTF-8"));
-    process::ok("tar", &["-xf", from, "-C", to], 60);
-    let read = |name: &str| fs::read_to_string(unpacked.join("larder-doctor").join(name)).expect(name);
-    let all = ["system.json", "findings.json", "journal.log"].map(read).concat()
-        + &["settings.json", "status.json", "metrics.txt", "larder.log"]
-            .map(|name| read(&format!("drive-1/{name}")))
-            .concat();
-    for secret in SECRETS.iter().chain([&PASSWORD]) {
-        let packed = fs::read(&bundle).expect("the archive is read");
-        assert!(!String::from_utf8_lossy(&packed).contains(secret), "{secret} is in the archive:\n{all}");
-    }
-    for useful in [
-        "\"running\": true",
-        "\"history_days\": 30",
-        "larder_requests_total{method=\"PUT\"",
-        "holds a drive",
-        "2026-12-19T10:11:12Z  WARN request{method=GET path=\"…\" user=\"…\"}: larder_dav::failure: ",
-        "request failed error=… timed out",
-    ] {
-        assert!(all.contains(useful), "{useful} is not in the archive:\n{all}");
-    }
-    let again = place.run(&["doctor", &into_bundle], 60);
-    assert!(again.code() == 1 && again.stderr.contains("exists"), "an existing file was replaced: {again}");
-    assert!(server.stop().success());
 }

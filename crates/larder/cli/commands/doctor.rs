@@ -1,9 +1,4 @@
 //! Finds problems that keep Larder from working on this machine, and says how to solve them.
-//!
-//! `bundle` writes the findings, logs and settings into one file; `public` removes private data from it.
-
-mod bundle;
-mod public;
 
 use crate::cli::commands::status::servers::{self, ServerState};
 use crate::cli::context::CliContext;
@@ -27,17 +22,12 @@ use larder_core::{ErrorKind, Result};
 use larder_store::log::copy::has_copy;
 use serde::Serialize;
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 /// Find problems that keep Larder from working on this machine
 #[derive(Args, Debug)]
-pub struct DoctorArgs {
-    /// Write findings, logs, settings and metrics to a new tar file, to attach to a report; without
-    /// names of files, users and machines, passwords and keys
-    #[arg(long, value_name = "FILE")]
-    bundle: Option<Option<PathBuf>>,
-}
+pub struct DoctorArgs {}
 
 /// The result of one check.
 #[derive(Serialize)]
@@ -51,14 +41,9 @@ struct Finding {
 }
 
 impl DoctorArgs {
-    /// Runs all checks, and prints the results or writes them to a file. The exit code is 1 if any printed
-    /// check failed.
+    /// Runs all checks and prints the results. Exits with status 1 if any check failed.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let findings = check(context)?;
-        match self.bundle {
-            Some(file) => bundle::write(context, &findings, file),
-            None => Ok(print(context, &findings)),
-        }
+        Ok(print(context, &check(context)?))
     }
 }
 
