@@ -114,7 +114,7 @@ class LarderExtension(GObject.GObject, Nautilus.InfoProvider, Nautilus.ColumnPro
 
     def follow(self, place):
         """Reads the events of a mount until it ends."""
-        command = ["larder", "events", "--json", place]
+        command = ["larder", "admin", "events", "--json", place]
         try:
             with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as events:
                 for line in events.stdout:

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 fn serve(place: &Place, text: &str) -> Finished {
     let file = place.path("larder.toml");
     std::fs::write(&file, text).expect("the configuration is written");
-    place.run(&["serve", "--listen", "127.0.0.1:0", "--config", &file.display().to_string()], 60)
+    place.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--config", &file.display().to_string()], 60)
 }
 
 #[track_caller]
@@ -60,16 +60,16 @@ fn mistakes_in_the_file_name_key_and_file() {
 fn mistakes_in_flags_name_the_flag() {
     let place = Place::new();
     for (arguments, word) in [
-        (&["serve", "--limit-down", "fast"][..], "--limit-down"),
-        (&["serve", "--tls-cert", "/no/such", "--tls-key", "/no/such"], "--tls-cert"),
-        (&["serve", "--config", "/no/such.toml"], "/no/such.toml"),
-        (&["serve", "--log", "larder=loud"], "loud"),
-        (&["serve", "--encryption-key", "/no/such.key"], "--encryption-key"),
-        (&["stats", "--history-days", "4000000"], "--history-days"),
-        (&["stats", "--audit-days", "0"], "--audit-days"),
-        (&["serve", "--requests-per-user", "10"], "--requests-per-user"),
-        (&["stats", "--cache-mib", "1"], "--cache-mib"),
-        (&["stats", "--cache-size", "63MiB"], "--cache-size"),
+        (&["up", "--no-mount", "--limit-down", "fast"][..], "--limit-down"),
+        (&["up", "--no-mount", "--tls-cert", "/no/such", "--tls-key", "/no/such"], "--tls-cert"),
+        (&["up", "--no-mount", "--config", "/no/such.toml"], "/no/such.toml"),
+        (&["up", "--no-mount", "--log", "larder=loud"], "loud"),
+        (&["up", "--no-mount", "--encryption-key", "/no/such.key"], "--encryption-key"),
+        (&["admin", "stats", "--history-days", "4000000"], "--history-days"),
+        (&["admin", "stats", "--audit-days", "0"], "--audit-days"),
+        (&["up", "--no-mount", "--requests-per-user", "10"], "--requests-per-user"),
+        (&["admin", "stats", "--cache-mib", "1"], "--cache-mib"),
+        (&["admin", "stats", "--cache-size", "63MiB"], "--cache-size"),
     ] {
         assert_refused(&place.run(arguments, 60), &[word]);
     }
@@ -84,7 +84,7 @@ fn variables_count_as_flags() {
         ("SYNC_MAX_CONCURRENT_UPLOADS", "0", "--uploads-per-user"),
         ("SYNC_CHUNK_CLEANUP_DAYS", "0", "--upload-days"),
     ] {
-        let mut command = place.command(&["serve"]);
+        let mut command = place.command(&["up", "--no-mount"]);
         command.env(variable, value);
         assert_refused(&support::process::run(&mut command, 60), &[flag]);
     }
@@ -98,7 +98,7 @@ fn variables_accept_numbers_for_switches() {
         [("1", "tls-self-signed"), ("true", "tls-self-signed"), ("0", "--limit-down"), ("no", "--limit-down")]
     {
         // If the switch is off, the next mistake is reported.
-        let mut command = place.command(&["serve", "--limit-down", "fast"]);
+        let mut command = place.command(&["up", "--no-mount", "--limit-down", "fast"]);
         command.env("LARDER_TLS_SELF_SIGNED", value);
         assert_refused(&support::process::run(&mut command, 60), &[refused]);
     }
@@ -114,7 +114,7 @@ fn file_in_the_home_directory_is_read() {
     assert_eq!(place.json(&["limit"], 60)["down"], "5MiB/s");
     assert!(server.stop().success());
     std::fs::write(folder.join("larder.toml"), "listn = 1\n").expect("the configuration is written");
-    assert_refused(&place.run(&["stats"], 60), &[".config/larder/larder.toml:1", "`listn`"]);
+    assert_refused(&place.run(&["admin", "stats"], 60), &[".config/larder/larder.toml:1", "`listn`"]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn the_audit_log_names_changed_settings() {
     // The second start with the same settings changes none.
     for _ in 0..2 {
         let server = place.start();
-        let log = place.json(&["audit"], 60);
+        let log = place.json(&["admin", "audit"], 60);
         let events = log["events"].as_array().expect("there is a list");
         let changed = events.iter().filter(|event| event["event"] == "settings-changed");
         let changed: Vec<&Value> = changed.map(|event| &event["settings"]).collect();

@@ -354,7 +354,8 @@ fn what_would_bypass_the_owner_is_refused() {
     fs::remove_file(machine.place.data().join("seat")).expect("the file is removed");
     let alone = LineProcess::start(&mut machine.place.command(&[
         "--json",
-        "serve",
+        "up",
+        "--no-mount",
         "--listen",
         &machine.address.to_string(),
     ]));

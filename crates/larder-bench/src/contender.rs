@@ -228,7 +228,7 @@ pub fn find(program: &str, tools: &Path) -> Option<PathBuf> {
 }
 
 fn larder(command: &mut Command, place: &Path, port: u16) {
-    command.arg("serve").arg("--data").arg(place.join("data"));
+    command.args(["up", "--no-mount", "--data"]).arg(place.join("data"));
     command.args(["--listen", &format!("127.0.0.1:{port}")]);
     command.env("LARDER_ADMIN_PASSWORD", PASSWORD);
 }

@@ -76,7 +76,7 @@ pub fn status(options: &Options, server: &Server, table: &mut Table, round: usiz
         let clone = format!("clone-{round}");
         git.run(folder, &["clone", "-q", "--no-hardlinks", &origin.display().to_string(), &clone])?;
         if name == "larder" {
-            device.run(&["push", &device.folder(), "--wait"])?;
+            device.run(&["admin", "push", &device.folder(), "--wait"])?;
         }
         let clone = folder.join(clone);
         // The first `git status` records the state of each file.
@@ -111,7 +111,7 @@ pub fn clone(options: &Options, server: &Server, table: &mut Table, round: usize
         drop(stopped);
         // The next clone starts with an idle device.
         fs::remove_dir_all(device.mounted.folder.join(&name))?;
-        device.run(&["push", &device.folder(), "--wait"])?;
+        device.run(&["admin", "push", &device.folder(), "--wait"])?;
     }
     Ok(())
 }

@@ -198,7 +198,7 @@ fn push(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
         options.prepare_machine()?;
         let start = Instant::now();
         fs::write(device.mounted.folder.join(format!("{row}-{round}")), &bytes)?;
-        device.run(&["push", &device.folder(), "--wait"])?;
+        device.run(&["admin", "push", &device.folder(), "--wait"])?;
         table.record(row, "larder", start.elapsed().as_secs_f64());
     }
     Ok(())

@@ -3,8 +3,7 @@
 use clap::{Arg, Command};
 use std::fmt::Write;
 
-/// The commands of the first page by subject, as in docs/guide/commands.md. All others are below `admin`, or
-/// are words of earlier versions.
+/// The commands of the first page by subject, as in docs/guide/commands.md. All others are below `admin`.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Begin", &["up", "login", "mount", "umount", "status", "doctor"]),
     ("Use files", &["copy", "send", "receive", "sync", "publish", "search"]),
@@ -46,15 +45,6 @@ const SETTINGS: [&str; 28] = [
     "uploads_per_user",
 ];
 
-/// Hides the words that the first page does not have. They go on working.
-pub fn without_old_words(program: Command) -> Command {
-    let is_listed = |name: &str| GROUPS.iter().any(|(_, names)| names.contains(&name));
-    program.mut_subcommands(|command| {
-        let is_old = !is_listed(command.get_name());
-        command.hide(is_old)
-    })
-}
-
 /// Hides the options that every command accepts from the pages of single commands.
 pub fn without_repeats(program: Command) -> Command {
     let common = program.get_arguments().filter(|option| option.is_global_set());
@@ -72,7 +62,7 @@ pub fn arranged(program: Command) -> Command {
          `larder COMMAND --help` describes a command.",
         groups(&program)
     );
-    with_notes(without_repeats(without_old_words(program))).mut_args(shown).help_template(template)
+    with_notes(without_repeats(program)).mut_args(shown).help_template(template)
 }
 
 /// Lists the commands by subject.
@@ -161,10 +151,9 @@ mod tests {
                 words.filter(|word| !word.is_empty()).take(5).any(|word| word == command)
             })
         };
-        let program = without_old_words(Cli::command());
+        let program = Cli::command();
         let grouped: Vec<&str> = GROUPS.into_iter().flat_map(|(_, names)| names.iter().copied()).collect();
-        let listed = program.get_subcommands().filter(|command| !command.is_hide_set());
-        let mut names: Vec<&str> = listed.map(Command::get_name).collect();
+        let mut names: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
         assert_eq!((names.len(), grouped.len()), (30, 30));
         let admin = program.find_subcommand("admin").expect("there is `larder admin`");
         names.extend(admin.get_subcommands().map(Command::get_name));
@@ -246,7 +235,8 @@ mod tests {
     #[test]
     fn policies_are_shown_with_hyphens_and_have_two_spellings() {
         assert!(pages().iter().all(|page| !page.contains("keep_")));
-        for command in ["sync a b --resolve", "schedule create a b --resolve", "mount a b --conflicts"] {
+        for command in ["sync a b --resolve", "admin schedule create a b --resolve", "mount a b --conflicts"]
+        {
             for policy in ["keep-newest", "keep_newest"] {
                 let line = format!("larder {command} {policy}");
                 assert!(Cli::command().try_get_matches_from(line.split(' ')).is_ok(), "{line}");
@@ -264,12 +254,7 @@ mod tests {
             found += command.get_arguments().filter(is_random).count();
             commands.extend(command.get_subcommands().cloned());
         }
-        let tried = [
-            &["admin", "audit", "--after"][..],
-            &["audit", "--after"],
-            &["deleted", "--after"],
-            &["invite", "accept"],
-        ];
+        let tried = [&["admin", "audit", "--after"][..], &["deleted", "--after"], &["invite", "accept"]];
         assert_eq!(found, tried.len(), "a new one needs `allow_hyphen_values`, and its place here");
         for words in tried {
             for text in ["-LgoC", "-help", "--goC", "-5.7.61"] {

@@ -47,7 +47,6 @@ use commands::pause::TransferSelection;
 use commands::publish::PublishArgs;
 use commands::push::PushArgs;
 use commands::rules::{PinArgs, RulesArgs, UnpinArgs};
-use commands::serve::ServeArgs;
 use commands::status::StatusArgs;
 use commands::store::{GcArgs, RebuildArgs, ScrubArgs, StatsArgs};
 use commands::sync::SyncArgs;
@@ -60,10 +59,7 @@ use larder_drive::fetch::FetchOrder;
 use std::process::ExitCode;
 use team::audit::AuditArgs;
 use team::copy::CopyArgs;
-use team::device::DeviceArgs;
-use team::download::DownloadArgs;
 use team::invite::InviteArgs;
-use team::member::MemberArgs;
 use team::password::PasswordArgs;
 use team::project::ProjectArgs;
 use team::rooms::{ReceiveArgs, SendArgs};
@@ -73,7 +69,6 @@ use team::share::ShareArgs;
 use team::token::AccessArgs;
 use team::transfers::TransfersArgs;
 use team::undo::UndoArgs;
-use team::upload::UploadArgs;
 use team::user::UserArgs;
 
 /// A self-hosted network drive with WebDAV access and a Linux mount
@@ -95,11 +90,6 @@ enum Command {
     /// Maintain a server, and see details
     #[command(subcommand)]
     Admin(AdminCommand),
-    /// Earlier versions had them without `admin`.
-    #[command(flatten)]
-    WithoutAdmin(AdminCommand),
-    #[command(flatten)]
-    Old(OldCommand),
 }
 
 /// What a household needs.
@@ -163,24 +153,6 @@ enum AdminCommand {
     Man(ManArgs),
 }
 
-/// Words of earlier versions, for which there are others now. They go on working.
-#[derive(Subcommand, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a process has one command")]
-enum OldCommand {
-    /// `larder up --no-mount`
-    Serve(ServeArgs),
-    /// `larder copy`
-    Upload(UploadArgs),
-    /// `larder copy`
-    Download(DownloadArgs),
-    /// `larder project member`
-    Member(MemberArgs),
-    /// `larder access`
-    Token(AccessArgs),
-    /// `larder access`
-    Device(DeviceArgs),
-}
-
 /// Runs the command line of this process. Returns its exit code.
 pub fn run() -> ExitCode {
     let matches = help::arranged(Cli::command()).try_get_matches();
@@ -191,9 +163,7 @@ pub fn run() -> ExitCode {
     let as_json = common.json;
     let context = match &command {
         // Works even if the configuration file is wrong.
-        Command::Admin(admin) | Command::WithoutAdmin(admin) if admin.needs_no_settings() => {
-            Ok(CliContext::default())
-        }
+        Command::Admin(admin) if admin.needs_no_settings() => Ok(CliContext::default()),
         _ => CliContext::load(common),
     };
     match context.and_then(|context| command.run(&context).map_err(|error| context.explain(error))) {
@@ -222,8 +192,7 @@ impl Command {
     fn run(self, context: &CliContext) -> Result<ExitCode> {
         match self {
             Command::Household(command) => command.run(context),
-            Command::Admin(command) | Command::WithoutAdmin(command) => command.run(context),
-            Command::Old(command) => command.run(context),
+            Command::Admin(command) => command.run(context),
         }
     }
 }
@@ -288,23 +257,8 @@ impl AdminCommand {
             AdminCommand::Gc(args) => args.run(context),
             AdminCommand::Scrub(args) => args.run(context),
             AdminCommand::Rebuild(args) => args.run(context),
-            AdminCommand::Completions(args) => Ok(args.run(help::without_old_words(Cli::command()))),
-            AdminCommand::Man(args) => {
-                args.run(help::without_repeats(help::without_old_words(Cli::command())))
-            }
-        }
-    }
-}
-
-impl OldCommand {
-    fn run(self, context: &CliContext) -> Result<ExitCode> {
-        match self {
-            OldCommand::Serve(args) => args.run(context),
-            OldCommand::Upload(args) => args.run(context),
-            OldCommand::Download(args) => args.run(context),
-            OldCommand::Member(args) => args.run(context),
-            OldCommand::Token(args) => args.run(context),
-            OldCommand::Device(args) => args.run(context),
+            AdminCommand::Completions(args) => Ok(args.run(Cli::command())),
+            AdminCommand::Man(args) => args.run(help::without_repeats(Cli::command())),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::io::Write;
 #[test]
 fn first_start_shows_a_password_once() {
     let place = Place::new();
-    let mut command = place.command(&["serve", "--listen", "127.0.0.1:0", "--daemon"]);
+    let mut command = place.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--daemon"]);
     command.env_remove("LARDER_ADMIN_PASSWORD");
     let first = crate::support::process::run(&mut command, 60).ok();
     let password = first
@@ -25,7 +25,7 @@ fn first_start_shows_a_password_once() {
     let mut client = Client::new(address.parse().expect("the address is valid"), "admin", password);
     client.ok("PUT", "/dav/home/x", &[], b"x");
     super::background::end(&place);
-    let mut command = place.command(&["serve", "--listen", "127.0.0.1:0", "--daemon"]);
+    let mut command = place.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--daemon"]);
     let second = crate::support::process::run(command.env_remove("LARDER_ADMIN_PASSWORD"), 60).ok();
     assert!(second.stdout.contains("WebDAV"), "{second}");
     assert!(!second.stdout.contains("password") && !second.stdout.contains(password), "{second}");

@@ -25,7 +25,7 @@ pub fn end(place: &Place) {
 #[test]
 fn server_in_the_background_is_ready_when_the_command_returns() {
     let place = Place::new();
-    let started = place.run(&["serve", "--listen", "127.0.0.1:0", "--daemon"], 60).ok();
+    let started = place.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--daemon"], 60).ok();
     let status = place.json(&["status"], 60);
     let last = format!("Ready. `kill {}` ends it.\n", status["pid"]);
     assert!(started.stdout.ends_with(&last), "{started}");
@@ -34,7 +34,7 @@ fn server_in_the_background_is_ready_when_the_command_returns() {
     let mut client = Client::new(address.parse().expect("the address is valid"), "admin", PASSWORD);
     client.ok("PUT", "/dav/home/x", &[], b"x");
 
-    let second = place.run(&["serve", "--listen", "127.0.0.1:0", "--daemon"], 60);
+    let second = place.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--daemon"], 60);
     assert_eq!(second.code(), 1, "{second}");
     assert!(second.stderr.contains("runs already"), "{second}");
     end(&place);

@@ -37,7 +37,7 @@ fn pages_of_other_sites_change_nothing() {
     for typeless in [&[][..], &[("Content-Type", "text/plain")]] {
         assert_eq!(status(&mut admin, "POST", DEVICES, typeless, NEW_DEVICE), 415, "{typeless:?}");
     }
-    assert_eq!(place.json(&["device", "list"], 60), serde_json::json!([]));
+    assert_eq!(place.json(&["access", "list"], 60), serde_json::json!([]));
     let site = ("Sec-Fetch-Site", "same-origin");
     assert_eq!(status(&mut admin, "POST", DEVICES, &[JSON, ("Origin", &own), site], NEW_DEVICE), 201);
     assert_eq!(status(&mut admin, "PUT", "/dav/home/x", &[("Origin", &own)], b"x"), 201);
@@ -129,7 +129,7 @@ fn metrics_are_for_this_machine_and_for_owners() {
     assert_eq!((stranger.status, stranger.header("www-authenticate").is_some()), (401, true));
     assert_eq!(seen("vic", vic, "/metrics").status, 403);
     assert_eq!(seen("admin", PASSWORD, "/metrics").status, 200);
-    let created = place.json(&["token", "create", "prometheus"], 60);
+    let created = place.json(&["access", "create", "prometheus"], 60);
     let token = created["token"].as_str().expect("there is a password");
     assert_eq!(seen("admin", token, "/metrics").status, 200, "in place of the password");
     let bearer = Client::bearer(address, token).send("GET", "/metrics", &[from], b"");

@@ -76,19 +76,19 @@ fn a_device_has_access_until_it_is_removed() {
     assert_eq!(status(&mut client, "/dav/home/a%20file"), 200, "the device's rules do not apply");
     assert_eq!(status(&mut client, "/api/v1/nothing"), 404);
 
-    let shown = place.json(&["device", "list"], 60);
+    let shown = place.json(&["access", "list"], 60);
     assert_eq!(
         (&shown[0]["id"], &shown[0]["name"], &shown[0]["user"]),
         (&id.as_str().into(), &"laptop".into(), &"admin".into())
     );
-    let table = place.run(&["device", "list"], 60).ok();
+    let table = place.run(&["access", "list"], 60).ok();
     assert!(table.stdout.contains("laptop") && table.stdout.contains(&id), "{table}");
     let metrics = client.ok("GET", "/metrics", &[], b"").text();
     assert!(metrics.contains(r#"larder_requests_total{method="POST",status="2xx"} 2"#), "{metrics}");
-    place.run(&["device", "remove", &id], 60).ok();
+    place.run(&["access", "remove", &id], 60).ok();
     assert_eq!(status(&mut client, HOME), 401);
     assert_eq!(status(&mut client, "/dav/home/a%20file"), 401);
-    assert_eq!(place.run(&["device", "remove", &id], 60).code(), 1);
+    assert_eq!(place.run(&["access", "remove", &id], 60).code(), 1);
     assert!(server.stop().success());
     place.assert_no_panic();
 }
@@ -131,7 +131,7 @@ fn removing_a_device_removes_its_limits() {
         204
     );
     assert_eq!(limited(), 2, "removed by the device");
-    place.run(&["device", "remove", &devices[1].0], 60).ok();
+    place.run(&["access", "remove", &devices[1].0], 60).ok();
     assert_eq!(limited(), 1, "removed by the operator");
     place.run(&["user", "remove", "ann"], 60).ok();
     assert_eq!(limited(), 0, "removed with its user");
@@ -280,7 +280,7 @@ fn folders_go_to_the_only_log_in_also_beside_an_own_drive() {
     let server = place.start();
     let folder = place.path("notes").display().to_string();
     std::fs::create_dir(&folder).expect("the folder is created");
-    let create = ["schedule", "create", &folder, "home/notes"];
+    let create = ["admin", "schedule", "create", &folder, "home/notes"];
     let assert_refused = |words: &[&str]| {
         for command in [&create[..], &["sync", &folder, "home/notes"], &["publish", &folder, "home/notes"]] {
             let refused = place.run(command, 60);
@@ -292,7 +292,7 @@ fn folders_go_to_the_only_log_in_also_beside_an_own_drive() {
     place.log_in(server.address());
     place.run(&create, 60).ok();
     let listed = |options: &[&str]| {
-        let list = place.json(&[&["schedule", "list"], options].concat(), 60);
+        let list = place.json(&[&["admin", "schedule", "list"], options].concat(), 60);
         list.as_array().expect("there is a list").len()
     };
     assert_eq!((listed(&[]), listed(&["--of-server"])), (1, 0), "the drive has tasks of its own");
@@ -316,7 +316,7 @@ fn a_log_out_ends_access_once_no_folder_needs_it() {
     std::fs::create_dir(&folder).expect("a folder");
     let name = folder.display().to_string();
     let assert_refused = || {
-        let refused = device.run(&["logout", &url], 60);
+        let refused = device.run(&["admin", "logout", &url], 60);
         assert!(refused.code() == 1 && refused.stderr.contains("/notes"), "{refused}");
     };
     let published = publish(&device, &folder);
@@ -328,19 +328,19 @@ fn a_log_out_ends_access_once_no_folder_needs_it() {
     assert_refused();
     drop(watching);
 
-    let listed = || place.json(&["device", "list"], 60).as_array().map(Vec::len);
+    let listed = || place.json(&["access", "list"], 60).as_array().map(Vec::len);
     assert_eq!(listed(), Some(1));
-    let ended = device.json(&["logout", &url], 60);
+    let ended = device.json(&["admin", "logout", &url], 60);
     assert!(ended["trouble"].is_null(), "{ended}");
     assert_eq!(listed(), Some(0));
-    let again = device.run(&["logout", &url], 60);
+    let again = device.run(&["admin", "logout", &url], 60);
     assert!(again.code() == 1 && again.stderr.contains("not logged in"), "{again}");
 
     device.log_in(server.address());
     assert!(server.stop().success());
-    let ended = device.json(&["logout", &url], 60);
+    let ended = device.json(&["admin", "logout", &url], 60);
     assert!(ended["trouble"].is_string(), "{ended}");
-    assert_eq!(device.run(&["logout", &url], 60).code(), 1, "the token is gone");
+    assert_eq!(device.run(&["admin", "logout", &url], 60).code(), 1, "the token is gone");
 }
 
 #[test]
@@ -364,8 +364,10 @@ fn the_mirror_of_a_server_cannot_be_served() {
     let origin = r#"{"server":"http://127.0.0.1:1","project":"home"}"#;
     std::fs::write(std::path::Path::new(&place.data()).join("origin.json"), origin)
         .expect("the file is written");
-    for command in ["serve", "up"] {
-        let refused = place.run(&[command, "--listen", "127.0.0.1:0"], 60);
+    for command in ["up --no-mount", "up"] {
+        let mut arguments: Vec<&str> = command.split(' ').collect();
+        arguments.extend(["--listen", "127.0.0.1:0"]);
+        let refused = place.run(&arguments, 60);
         assert_eq!(refused.code(), 2, "{command}: {refused}");
         assert!(refused.stderr.contains("larder mount"), "{command}: {refused}");
     }

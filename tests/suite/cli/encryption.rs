@@ -48,19 +48,19 @@ fn every_command_works_with_the_key_even_without_an_index() {
     assert!(server.stop().success());
     assert!(!is_in_clear(&place.data()));
 
-    assert!(place.json(&["stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
-    let mut command = place.command(&["stats"]);
+    assert!(place.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
+    let mut command = place.command(&["admin", "stats"]);
     process::run(command.env("LARDER_ENCRYPTION_KEY", &key), 60).ok();
-    for arguments in [&["stats"][..], &["stats", "--encryption-key", &wrong]] {
+    for arguments in [&["admin", "stats"][..], &["admin", "stats", "--encryption-key", &wrong]] {
         assert_refused(&place.run(arguments, 60), 1, "encryption key");
     }
 
     std::fs::remove_dir_all(place.data().join("index")).expect("the index is deleted");
     std::fs::remove_file(place.data().join("superblock")).expect("the superblock is deleted");
-    for arguments in [&["stats"][..], &["stats", "--encryption-key", &wrong]] {
+    for arguments in [&["admin", "stats"][..], &["admin", "stats", "--encryption-key", &wrong]] {
         assert_refused(&place.run(arguments, 60), 1, "give the encryption key");
     }
-    assert!(place.json(&["stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
+    assert!(place.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
     let server = place.start();
     assert_eq!(server.client().ok("GET", "/dav/home/secret", &[], b"").body, SECRET);
     assert!(server.stop().success());
@@ -72,7 +72,11 @@ fn an_unencrypted_drive_refuses_a_key() {
     let place = Place::new();
     let key = key_file(&place, "key", &"0123456789abcdef".repeat(4), 0o600);
     assert!(place.start().stop().success());
-    assert_refused(&place.run(&["stats", "--encryption-key", &key], 60), 1, "without an encryption key");
+    assert_refused(
+        &place.run(&["admin", "stats", "--encryption-key", &key], 60),
+        1,
+        "without an encryption key",
+    );
 }
 
 #[test]
@@ -86,7 +90,7 @@ fn unsafe_or_invalid_key_files_are_refused() {
         ("", 0o600, "64 hexadecimal digits"),
     ] {
         let key = key_file(&place, "key", text, mode);
-        let done = place.run(&["serve", "--listen", "127.0.0.1:0", "--encryption-key", &key], 60);
+        let done = place.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--encryption-key", &key], 60);
         assert_refused(&done, 2, word);
     }
     assert!(!place.data().join("superblock").exists(), "a refused start left a drive");

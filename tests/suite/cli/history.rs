@@ -143,7 +143,7 @@ fn space_of_deleted_files_can_be_had_at_once() {
         client.ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
     }
     assert_eq!(place.run(&["deleted", "--purge", "/nothing"], 60).code(), 1);
-    let stored = || place.json(&["stats"], 60)["stored_bytes"].as_u64().expect("there is a size");
+    let stored = || place.json(&["admin", "stats"], 60)["stored_bytes"].as_u64().expect("there is a size");
     let before = stored();
     assert_eq!(place.json(&["deleted", "--purge", "/large.bin"], 60)["purged"], 1);
     assert!(stored() < before / 2, "{} of {before} bytes are left", stored());

@@ -220,7 +220,7 @@ fn a_user_sets_a_limit_for_all_doors_together() {
     place.run(&["limit", "--user", "ann", "--down", "off"], 60).ok();
     assert_eq!(set(r#"{"upload_speed_limit":5000}"#), 200);
     // The audit log has what the operator did, not how users limit themselves.
-    let audit = place.json(&["audit", "--limit", "1"], 60);
+    let audit = place.json(&["admin", "audit", "--limit", "1"], 60);
     let newest = &audit["events"][0];
     assert_eq!((&newest["event"], &newest["object"]), (&"limits-changed".into(), &"ann".into()));
     // A later user with the same name has no limit, also if no command removed the earlier one.

@@ -84,7 +84,8 @@ fn metrics_count_what_happens_and_are_all_in_the_guide() {
     let device = world.mount();
     let mount = world.device.mount();
     let mount = mount.to_str().expect("the path is UTF-8");
-    let on_device = || Exposition::parse(&world.device.run(&["stats", mount, "--metrics"], 60).ok().stdout);
+    let on_device =
+        || Exposition::parse(&world.device.run(&["admin", "stats", mount, "--metrics"], 60).ok().stdout);
     let on_server = || Exposition::parse(&world.server().client().ok("GET", "/metrics", &[], b"").text());
 
     let device_before = on_device();
@@ -95,7 +96,7 @@ fn metrics_count_what_happens_and_are_all_in_the_guide() {
     let missing = rustix::fs::getxattr(world.file("film"), "user.none", &mut [0_u8; 8]);
     assert_eq!(errno(missing.map_err(Into::into)), Some(libc::ENODATA));
     fs::write(world.file("letter"), "dear").expect("the file is written");
-    world.device.run(&["push", mount, "--wait"], 60).ok();
+    world.device.run(&["admin", "push", mount, "--wait"], 60).ok();
     let device_after = on_device();
     let server_after = on_server();
 
@@ -124,7 +125,7 @@ fn metrics_count_what_happens_and_are_all_in_the_guide() {
     let (bucket, _) = crate::copy::bucket_in_memory();
     let place = crate::copy::place(&["--tls-self-signed", "--copy", &bucket.url("home")]);
     let server = place.start();
-    let encrypted = Exposition::parse(&place.run(&["stats", "--metrics"], 60).ok().stdout);
+    let encrypted = Exposition::parse(&place.run(&["admin", "stats", "--metrics"], 60).ok().stdout);
     assert!(encrypted.of("larder_certificate_end_timestamp_seconds") > 2e9);
     assert!(server.stop().success());
 
@@ -142,7 +143,8 @@ fn unsent_changes_show_their_number_and_their_age() {
     // A folder that was never listed needs the server.
     assert!(names(&mount).is_empty());
     let mount = mount.to_str().expect("the path is UTF-8");
-    let metrics = || Exposition::parse(&world.device.run(&["stats", mount, "--metrics"], 60).ok().stdout);
+    let metrics =
+        || Exposition::parse(&world.device.run(&["admin", "stats", mount, "--metrics"], 60).ok().stdout);
     world.proxy.redirect(None);
     fs::write(world.file("letter"), "dear").expect("the file is written");
     assert!(metrics().of("larder_outbox_entries") >= 1.0);
@@ -151,7 +153,7 @@ fn unsent_changes_show_their_number_and_their_age() {
     let is_lost = || metrics().of("larder_server_disconnects_total") >= 1.0;
     assert!(crate::support::soon(is_lost), "the lost connection was not counted");
     world.proxy.redirect(Some(world.server().address()));
-    world.device.run(&["push", mount, "--wait"], 60).ok();
+    world.device.run(&["admin", "push", mount, "--wait"], 60).ok();
     let sent = metrics();
     assert_eq!((sent.of("larder_outbox_entries"), sent.of("larder_outbox_oldest_seconds")), (0.0, 0.0));
     world.end(device);

@@ -189,7 +189,7 @@ fn unlock_names_a_file_with_several_names_as_it_was_asked() {
     fs::hard_link(first, second).expect("the link is made");
     for name in ["first", "second"] {
         client.ok("LOCK", "/dav/home/first", &[("Timeout", "Second-300")], EXCLUSIVE);
-        assert_eq!(place.json(&["unlock", &format!("/{name}")], 60)[0]["path"], name);
+        assert_eq!(place.json(&["admin", "unlock", &format!("/{name}")], 60)[0]["path"], name);
     }
     server.stop();
     place.assert_no_panic();

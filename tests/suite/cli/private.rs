@@ -40,7 +40,7 @@ fn a_directory_with_other_files_is_not_changed() {
     fs::create_dir(place.data()).expect("the folder is created");
     fs::set_permissions(place.data(), Permissions::from_mode(0o755)).expect("mode was changed");
     fs::write(place.data().join("letter.txt"), "dear").expect("file was written");
-    let refused = place.run(&["serve", "--listen", "127.0.0.1:0"], 60);
+    let refused = place.run(&["up", "--no-mount", "--listen", "127.0.0.1:0"], 60);
     assert_eq!(refused.code(), 1, "{refused}");
     assert!(refused.stderr.contains("choose an empty directory"), "{refused}");
     assert_eq!(mode(&place.data()), 0o755);
@@ -50,7 +50,7 @@ fn a_directory_with_other_files_is_not_changed() {
 #[test]
 fn connections_leave_file_descriptors_for_commands() {
     let place = Place::new();
-    let served = place.command(&["serve", "--listen", "127.0.0.1:0", "--json"]);
+    let served = place.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--json"]);
     // The soft limit of a shell is raised to the hard limit, and connections may use half of that.
     let mut command = Command::new("prlimit");
     command.arg("--nofile=256:1024").arg(served.get_program()).args(served.get_args());

@@ -57,7 +57,8 @@ fn attackers_lock_no_one_out_after_a_restart() {
     let own = "198.51.100.7";
     assert_eq!(status(server.address(), "admin", PASSWORD, own), 207);
     // That is recorded some time after the answer.
-    let is_recorded = || place.json(&["audit", "--user", "admin"], 60)["events"].to_string().contains(own);
+    let is_recorded =
+        || place.json(&["admin", "audit", "--user", "admin"], 60)["events"].to_string().contains(own);
     assert!(soon(is_recorded), "the log-in is not in the audit log");
     assert!(server.stop().success());
 
@@ -198,11 +199,11 @@ fn a_device_logs_in_below_a_path() {
 #[test]
 fn an_invalid_network_is_named_in_the_error() {
     let place = Place::new();
-    let refused = place.run(&["serve", "--trusted-proxy", "proxy.example"], 60);
+    let refused = place.run(&["up", "--no-mount", "--trusted-proxy", "proxy.example"], 60);
     assert_eq!(refused.code(), 2, "{refused}");
     assert!(refused.stderr.contains("proxy.example"), "{refused}");
     let place = Place::new().configured("trusted-proxy = [\"10.0.0.0/40\"]\n");
-    let refused = place.run(&["serve", "--listen", "127.0.0.1:0"], 60);
+    let refused = place.run(&["up", "--no-mount", "--listen", "127.0.0.1:0"], 60);
     assert_eq!(refused.code(), 2, "{refused}");
     assert!(
         refused.stderr.contains("key `trusted-proxy`") && refused.stderr.contains("10.0.0.0/40"),

@@ -145,7 +145,7 @@ fn a_refusal_names_the_entry_and_the_reason() {
 
 #[test]
 fn changes_that_are_not_sent_cannot_be_cancelled() {
-    let refused = Place::new().run(&["cancel", "--up"], 60);
+    let refused = Place::new().run(&["admin", "cancel", "--up"], 60);
     assert_eq!(refused.code(), 2, "{refused}");
     assert!(refused.stderr.contains("larder pause --up"), "{refused}");
 }

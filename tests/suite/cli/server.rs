@@ -29,7 +29,7 @@ fn status_shows_what_runs() {
     let file = place.json(&["status", "/a.bin"], 60);
     assert_eq!((file["kind"].as_str(), file["size_bytes"].as_u64()), (Some("file"), Some(5000)));
     assert_eq!(place.run(&["status", "/nothing"], 60).code(), 1);
-    let stats = place.json(&["stats"], 60);
+    let stats = place.json(&["admin", "stats"], 60);
     assert!(stats["stored_bytes"].as_u64().is_some_and(|bytes| bytes > 0), "{stats}");
     assert!(server.stop().success());
     assert!(!Path::new(&place.data()).join("control.sock").exists());
@@ -40,7 +40,7 @@ fn status_shows_what_runs() {
 fn second_server_on_a_data_directory_is_refused() {
     let place = Place::new();
     let server = place.start();
-    let second = place.run(&["serve", "--listen", "127.0.0.1:0"], 60);
+    let second = place.run(&["up", "--no-mount", "--listen", "127.0.0.1:0"], 60);
     assert_eq!(second.code(), 1, "{second}");
     assert!(second.stderr.contains(&format!("process {}", server.id())), "{second}");
     assert!(server.lives());
@@ -54,7 +54,7 @@ fn a_port_in_use_is_reported_and_no_drive_is_made() {
     let other = Place::new();
     let address = server.address().to_string();
     let point = other.path("point");
-    for command in [&["serve"][..], &["up", &point.display().to_string()]] {
+    for command in [&["up", "--no-mount"][..], &["up", &point.display().to_string()]] {
         let taken = other.run(&[command, &["--listen", &address]].concat(), 60);
         assert_eq!(taken.code(), 1, "{taken}");
         let words = [address.as_str(), "another program uses this port", "--listen"];
@@ -72,12 +72,12 @@ fn a_path_outside_of_all_mounts_is_explained() {
     let missing = place.run(&["status", &letter], 60);
     let words = ["letter does not exist", "is not in a Larder mount"];
     assert!(missing.code() == 1 && words.iter().all(|word| missing.stderr.contains(word)), "{missing}");
-    for command in ["push", "conflicts", "status"] {
-        let mut command = place.command(&[command, "."]);
+    for command in [&["admin", "push", "."][..], &["conflicts", "."], &["status", "."]] {
+        let mut command = place.command(command);
         let refused = process::run(command.current_dir(place.path("")), 60);
         assert!(refused.code() == 2 && refused.stderr.contains("is not in a Larder mount"), "{refused}");
     }
-    let silent = place.run(&["events", "/nothing"], 60);
+    let silent = place.run(&["admin", "events", "/nothing"], 60);
     assert!(silent.code() == 1 && silent.stderr.contains("/nothing does not exist"), "{silent}");
     // On a device, which has no drive of its own.
     let mut command = std::process::Command::new(LARDER);
@@ -85,7 +85,8 @@ fn a_path_outside_of_all_mounts_is_explained() {
     let mistyped = process::run(&mut command, 60);
     assert!(mistyped.stderr.contains("nofile is not in a Larder mount"), "{mistyped}");
     let mut command = std::process::Command::new(LARDER);
-    let refused = process::run(command.args(["serve", "--listen", "127.0.0.1:0", "--data", &letter]), 60);
+    let refused =
+        process::run(command.args(["up", "--no-mount", "--listen", "127.0.0.1:0", "--data", &letter]), 60);
     assert!(refused.code() == 1 && refused.stderr.contains("letter is not a folder"), "{refused}");
     assert!(server.stop().success());
 }
@@ -97,8 +98,8 @@ fn errors_are_json_for_scripts() {
     for (arguments, code, kind, what) in [
         (&["status", "/nothing"][..], 1, "not-found", "/nothing does not exist"),
         (&["status", "--watch"], 75, "unavailable", "no server or mount is running"),
-        (&["stats", "--cache-mib", "1"], 2, "invalid", "--cache-mib"),
-        (&["stats", "--sideways"], 2, "invalid", "unexpected argument '--sideways'"),
+        (&["admin", "stats", "--cache-mib", "1"], 2, "invalid", "--cache-mib"),
+        (&["admin", "stats", "--sideways"], 2, "invalid", "unexpected argument '--sideways'"),
         (&["fetch"], 2, "invalid", "<PATH>"),
     ] {
         let failed = place.run(&[arguments, &["--json"]].concat(), 60);
@@ -113,7 +114,14 @@ fn errors_are_json_for_scripts() {
 fn each_json_answer_is_one_line() {
     let place = Place::new();
     assert!(place.start().stop().success());
-    for arguments in [&["status"][..], &["stats"], &["user", "list"], &["limit"], &["scrub"], &["deleted"]] {
+    for arguments in [
+        &["status"][..],
+        &["admin", "stats"],
+        &["user", "list"],
+        &["limit"],
+        &["admin", "scrub"],
+        &["deleted"],
+    ] {
         let done = place.run(&[arguments, &["--json"]].concat(), 60).ok();
         assert_eq!(done.stdout.lines().count(), 1, "{done}");
     }
@@ -126,7 +134,7 @@ fn the_start_names_a_command_that_reaches_the_drive() {
     let data = place.data().display().to_string();
     std::fs::write(&config, format!("data = {data:?}\n")).expect("the file is written");
     let mut command = std::process::Command::new(LARDER);
-    command.arg("--config").arg(&config).args(["serve", "--listen", "127.0.0.1:0"]);
+    command.arg("--config").arg(&config).args(["up", "--no-mount", "--listen", "127.0.0.1:0"]);
     let server = LineProcess::start(command.env("HOME", place.path("home")).env_remove("XDG_DATA_HOME"));
     let mut lines = vec![server.line(60)];
     while !lines[lines.len() - 1].starts_with("Ready") {
@@ -144,12 +152,12 @@ fn maintenance_runs_beside_a_server_and_without_one() {
     let server = place.start();
     server.client().ok("PUT", "/dav/home/a.bin", &[], &[7; 300_000]);
     for command in ["gc", "scrub", "rebuild", "stats"] {
-        place.json(&[command], 120);
+        place.json(&["admin", command], 120);
     }
     assert_eq!(server.client().ok("GET", "/dav/home/a.bin", &[], b"").body, vec![7; 300_000]);
     assert!(server.stop().success());
     for command in ["gc", "scrub", "rebuild", "stats"] {
-        place.json(&[command], 120);
+        place.json(&["admin", command], 120);
     }
     let server = place.start();
     assert_eq!(server.client().ok("GET", "/dav/home/a.bin", &[], b"").body, vec![7; 300_000]);
@@ -193,7 +201,7 @@ fn ambiguous_lengths_get_one_400_and_a_closed_connection() {
 fn completions_are_written_for_every_shell() {
     let place = Place::new();
     for shell in ["bash", "zsh", "fish"] {
-        let script = place.run(&["completions", shell], 60).ok().stdout;
+        let script = place.run(&["admin", "completions", shell], 60).ok().stdout;
         assert!(script.contains("restore"), "{shell}");
     }
 }
@@ -202,7 +210,12 @@ fn completions_are_written_for_every_shell() {
 fn a_closed_pipe_is_not_an_error() {
     let place = Place::new();
     assert!(place.start().stop().success());
-    for arguments in [&["completions", "bash"][..], &["stats"], &["stats", "--json"], &["doctor"]] {
+    for arguments in [
+        &["admin", "completions", "bash"][..],
+        &["admin", "stats"],
+        &["admin", "stats", "--json"],
+        &["doctor"],
+    ] {
         let (reader, writer) = std::io::pipe().expect("the pipe is made");
         drop(reader);
         let done = place.command(arguments).stdout(writer).output().expect("the program starts");
@@ -268,7 +281,7 @@ fn doctor_and_scrub_name_a_missing_segment() {
         assert!(found.stdout.lines().any(|line| line.starts_with(about) && is_named(line)), "{found}");
     };
     doctor("WRONG log");
-    let scrubbed = place.run(&["scrub"], 60);
+    let scrubbed = place.run(&["admin", "scrub"], 60);
     assert!(scrubbed.code() == 1 && is_named(&scrubbed.stderr), "{scrubbed}");
     std::fs::remove_dir_all(place.data().join("index")).expect("the index is deleted");
     doctor("WRONG drive");
@@ -302,12 +315,13 @@ fn the_log_follows_its_filter() {
 #[test]
 fn the_start_is_reported_in_json() {
     let place = Place::new();
-    let server = LineProcess::start(&mut place.command(&["serve", "--listen", "127.0.0.1:0", "--json"]));
+    let server =
+        LineProcess::start(&mut place.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--json"]));
     let ready: serde_json::Value = serde_json::from_str(&server.line(60)).expect("the text is valid JSON");
     assert_eq!((&ready["ready"], ready["data"].as_str()), (&true.into(), place.data().to_str()));
     assert!(ready["url"].as_str().is_some_and(|url| url.starts_with("http://127.0.0.1:")), "{ready}");
     let other = Place::new();
-    let started = other.run(&["serve", "--listen", "127.0.0.1:0", "--json", "--daemon"], 60).ok();
+    let started = other.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--json", "--daemon"], 60).ok();
     assert!(started.stdout.contains("\"ready\":true"), "{started}");
     super::background::end(&other);
 }
@@ -320,10 +334,10 @@ fn long_work_shows_a_bar_on_a_terminal() {
     let place = Place::new();
     let server = place.start();
     server.client().ok("PUT", "/dav/home/f", &[], &vec![7; 40 << 20]);
-    let scrub = place.command(&["scrub", "--rate", "30MiB/s"]);
+    let scrub = place.command(&["admin", "scrub", "--rate", "30MiB/s"]);
     let done = process::run(&mut process::on_terminal(&scrub), 120).ok();
     assert!(done.stdout.contains("Scrubbing"), "{done}");
-    let piped = place.run(&["scrub"], 120).ok();
+    let piped = place.run(&["admin", "scrub"], 120).ok();
     assert!(!piped.stderr.contains("Scrubbing"), "{piped}");
     assert!(server.stop().success());
 }

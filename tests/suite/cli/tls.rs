@@ -47,7 +47,7 @@ fn a_self_signed_server_is_trusted_by_its_fingerprint() {
         place.json(&["project", "list", "--server", &url], 60);
         let file = place.path("letter.txt");
         std::fs::write(&file, "x").expect("the file is written");
-        place.run(&["upload", &file.display().to_string(), "home"], 60).ok();
+        place.run(&["copy", &file.display().to_string(), "home"], 60).ok();
         assert!(server.stop().success());
     }
     assert_eq!(fingerprints[0], fingerprints[1], "the certificate is made once");
@@ -101,7 +101,7 @@ fn certificate_is_used_and_renewed_without_a_restart() {
         "{distrusted}"
     );
     log_in(&["--ca", &cert]).ok();
-    assert_eq!(place.json(&["device", "list"], 30).as_array().map(Vec::len), Some(1));
+    assert_eq!(place.json(&["access", "list"], 30).as_array().map(Vec::len), Some(1));
 
     make_certificate(&place, "second");
     assert_ne!(curl(&place, &address).code(), 0, "the first certificate is still in use");

@@ -114,7 +114,7 @@ fn a_device_can_change_the_password_of_its_user() {
     place.log_in(server.address());
     let url = format!("http://{}", server.address());
     let change = |passwords: &str| {
-        let asked = process::start(&mut place.command(&["password", &url]));
+        let asked = process::start(&mut place.command(&["admin", "password", &url]));
         asked.feed(passwords.as_bytes()).finish(60)
     };
     let refused = change("wrong\nmy own password\n");
@@ -202,7 +202,7 @@ fn a_request_of_a_removed_user_changes_nothing() {
         }
     }
     server.client().ok("PUT", "/dav/home/free", &[], b"no lock is in the way");
-    assert_eq!(place.json(&["device", "list"], 60), serde_json::json!([]));
+    assert_eq!(place.json(&["access", "list"], 60), serde_json::json!([]));
     let listed = server.client().ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"").text();
     assert!(!listed.contains("late") && !listed.contains("<p"), "{listed}");
     assert!(server.stop().success());

@@ -12,7 +12,7 @@ use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 
 /// The command of a server, for starts that are expected to fail.
-const SERVE: [&str; 3] = ["serve", "--listen", "127.0.0.1:0"];
+const SERVE: [&str; 4] = ["up", "--no-mount", "--listen", "127.0.0.1:0"];
 
 /// Starts a server with `--json`, and returns it with the line that it prints.
 fn start(place: &Place, arguments: &[&str]) -> (LineProcess, Value) {

@@ -97,9 +97,9 @@ fn a_view_of_the_past_changes_nothing_in_the_copy() {
         view.stop();
     }
     assert_eq!(objects.names(""), names);
-    let present = past.run(&["serve", "--listen", "127.0.0.1:0", "--from", &url], LIMIT_S);
+    let present = past.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--from", &url], LIMIT_S);
     assert!(present.code() == 1 && present.stderr.contains("shows the drive as it was"), "{present}");
-    let early = ["serve", "--listen", "127.0.0.1:0", "--from", &url, "--at", "2020-01-01"];
+    let early = ["up", "--no-mount", "--listen", "127.0.0.1:0", "--from", &url, "--at", "2020-01-01"];
     assert_eq!(place(&[]).run(&early, LIMIT_S).code(), 1);
 
     put(&mut server.client(), "letter", b"third");
@@ -109,7 +109,8 @@ fn a_view_of_the_past_changes_nothing_in_the_copy() {
     // The past becomes a drive of its own.
     copy(&past, "stop");
     let again = bucket.url("again");
-    let mut start = past.command(&["serve", "--listen", "127.0.0.1:0", "--copy", &again, "--json"]);
+    let mut start =
+        past.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--copy", &again, "--json"]);
     let own = LineProcess::start(&mut start);
     own.line(LIMIT_S);
     assert_eq!(copy(&past, "send")["role"], "owner");

@@ -27,7 +27,8 @@ fn limit(world: &World, arguments: &[&str]) -> Value {
 #[track_caller]
 fn run_json(world: &World, command: &str, name: &str, arguments: &[&str]) -> Value {
     let path = world.file(name).display().to_string();
-    world.device.json(&[&[command, &path], arguments].concat(), 60)
+    let command: Vec<&str> = command.split(' ').collect();
+    world.device.json(&[&command[..], &[path.as_str()], arguments].concat(), 60)
 }
 
 /// Uploads files with new content, and returns their names.
@@ -66,7 +67,7 @@ fn a_device_keeps_its_limit_and_readers_share_it() {
     });
     // A limit at the server applies to the device, whatever limits the device has set itself.
     limit(&world, &["--down", "off"]);
-    let id = world.home.json(&["device", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.home.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
     world.home.run(&["limit", "--device", &id, "--down", "4MiB/s"], 60).ok();
     // Long enough that the burst at the beginning, a tenth of a second, does not count.
     assert_keeps(4.0 * MIB, || read_at_once(&world, &new_files(&world, &round, 1, 24 * MIB_BYTES)));
@@ -89,7 +90,7 @@ fn uploads_of_a_device_keep_the_limit() {
         let bytes = world.random_bytes(12 * MIB_BYTES);
         vec![Transfer::measure(|| {
             fs::write(world.file(&format!("new-{}", round.get())), &bytes).expect("the file is written");
-            run_json(&world, "push", "", &["--wait"]);
+            run_json(&world, "admin push", "", &["--wait"]);
             bytes.len()
         })]
     });
@@ -153,7 +154,7 @@ fn a_new_limit_applies_within_a_tenth_of_a_second() {
         });
         delays.push(first.saturating_sub(3 * next));
         // All of the file may have arrived by now.
-        let cancelled = world.device.run(&["cancel", &world.file(big).display().to_string()], 60);
+        let cancelled = world.device.run(&["admin", "cancel", &world.file(big).display().to_string()], 60);
         let is_over = cancelled.code() == 0 || cancelled.stderr.contains("nothing is being fetched");
         assert!(is_over, "{cancelled}");
     }
@@ -218,9 +219,10 @@ fn an_offline_device_sends_no_request() {
     run_json(&world, "fetch", "elsewhere", &[]);
     fs::write(world.file("written"), b"later").expect("the file is written");
     assert!(world.read("here").expect("the file is read") == here);
-    let refused = world
-        .device
-        .run(&["push", &world.file("written").display().to_string(), "--wait", "--timeout", "1"], 30);
+    let refused = world.device.run(
+        &["admin", "push", &world.file("written").display().to_string(), "--wait", "--timeout", "1"],
+        30,
+    );
     assert!(refused.stderr.contains("larder limit --online"), "{refused}");
     device.stop();
     let device = world.mount();
@@ -255,13 +257,13 @@ fn a_metered_device_fetches_only_what_is_read() {
     assert!(world.read("read").expect("the file is read") == read);
     world.put("news", b"arrive");
     assert!(soon(|| world.read("news").is_ok_and(|bytes| bytes == b"arrive")));
-    let waits = || run_json(&world, "push", "", &[]);
+    let waits = || run_json(&world, "admin push", "", &[]);
     assert!(soon(|| waits()["trouble"].as_str().is_some_and(|why| why.contains("metered"))), "{}", waits());
     let moved = world.proxy.moved() - before;
     assert!(moved < 4 * MIB_BYTES, "{moved} bytes");
     assert_eq!(run_json(&world, "status", "big", &[])["fetches"][0]["state"], "paused");
     limit(&world, &["--online"]);
-    run_json(&world, "push", "", &["--wait"]);
+    run_json(&world, "admin push", "", &["--wait"]);
     assert!(soon(|| run_json(&world, "status", "big", &[])["fetches"][0]["state"] == "done"));
     assert!(world.read("big").expect("the file is read") == big);
     world.end(device);

@@ -54,7 +54,7 @@ fn clock_jumps_delay_no_fetch_and_no_push() {
         fs::write(world.file("now"), format!("{jump}")).expect("the file is written");
         let off = age_of(&world, "now") - jump;
         assert!(off.abs() < 600, "the clock of the device did not jump by {jump} s: {off} s off");
-        world.device.run(&["push", &path, "--wait", "--timeout", "60"], 90).ok();
+        world.device.run(&["admin", "push", &path, "--wait", "--timeout", "60"], 90).ok();
         written.push((mine_name, mine));
         for (name, body) in &written {
             let sent = world.server().client().ok("GET", &format!("/dav/home/{name}"), &[], b"").body;
@@ -91,14 +91,14 @@ fn a_clock_that_advances_in_steps_purges_no_history() {
     client.ok("DELETE", "/dav/home/gone", &[], b"");
     for step in 1..=3 {
         machine.set(step * 14 * DAY_S);
-        place.run(&["gc"], 60).ok();
+        place.run(&["admin", "gc"], 60).ok();
         assert_eq!(history(&place), (2, 1), "step {step}");
     }
     assert!(server.stop().success());
     // The same if each step is seen by a command that opens the drive itself.
     for step in 4..=6 {
         machine.set(step * 14 * DAY_S);
-        let done = place.run(&["gc"], 60).ok();
+        let done = place.run(&["admin", "gc"], 60).ok();
         assert!(done.stderr.contains("days ahead"), "{done}");
         assert_eq!(history(&place), (2, 1), "step {step}");
     }
@@ -123,12 +123,12 @@ fn clock_jumps_purge_no_history() {
     machine.set(-400 * DAY_S);
     client.ok("DELETE", "/dav/home/gone-in-the-past", &[], b"");
     let warned = |place: &Place| {
-        let done = place.run(&["gc"], 60).ok();
+        let done = place.run(&["admin", "gc"], 60).ok();
         done.stderr.contains("399 days ahead") || done.stderr.contains("400 days ahead")
     };
     assert!(!warned(&place));
     machine.set(0);
-    let done = place.run(&["gc"], 60).ok();
+    let done = place.run(&["admin", "gc"], 60).ok();
     assert!(done.stderr.contains("the clock was behind"), "{done}");
     assert_eq!(history(&place), (2, 2));
     machine.set(400 * DAY_S);
@@ -139,11 +139,13 @@ fn clock_jumps_purge_no_history() {
     let server = place.start();
     server.client().ok("PUT", "/dav/home/new", &[], b"x");
     assert!(warned(&place));
-    assert!(place.json(&["gc"], 60)["clock_ahead_s"].as_i64().is_some_and(|ahead| ahead > 399 * DAY_S));
+    assert!(
+        place.json(&["admin", "gc"], 60)["clock_ahead_s"].as_i64().is_some_and(|ahead| ahead > 399 * DAY_S)
+    );
     assert_eq!(history(&place), (2, 2));
     assert!(server.stop().success());
     // The user confirms that the clock is right.
-    let done = place.run(&["gc", "--accept-clock"], 60).ok();
+    let done = place.run(&["admin", "gc", "--accept-clock"], 60).ok();
     assert!(!done.stderr.contains("ahead"), "{done}");
     assert_eq!(history(&place), (1, 0));
 }

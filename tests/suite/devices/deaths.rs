@@ -131,7 +131,7 @@ fn a_killed_device_loses_no_write_and_reads_no_wrong_byte() {
     verify(&world, &mut workers, SERVER, "at the end at the server");
     others.verify(&world.device.mount());
     device.stop();
-    world.device.run(&["scrub"], 120).ok();
+    world.device.run(&["admin", "scrub"], 120).ok();
     let device = world.mount();
     verify(&world, &mut workers, MOUNT, "after a scrub");
     world.end(device);

@@ -177,14 +177,14 @@ fn a_revoked_token_names_the_remedy_and_loses_nothing() {
     // So slow that it does not end before the removal.
     world.device.run(&["fetch", &file, "--limit", "1MiB/s"], 30).ok();
     assert!(soon(|| status(&world, "big")["here_bytes"].as_u64().is_some_and(|here| here > 0)));
-    let id = world.home.json(&["device", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
-    world.home.run(&["device", "remove", &id], 30).ok();
+    let id = world.home.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    world.home.run(&["access", "remove", &id], 30).ok();
     let fetch = || status(&world, "big")["fetches"][0].clone();
     assert!(soon(|| fetch()["state"] == "failed"), "{}", fetch());
     assert!(fetch()["why"].as_str().is_some_and(|why| why.contains("larder login")), "{}", fetch());
     assert_eq!(errno(world.read("big")), Some(Errno::ACCESS.raw_os_error()));
     fs::write(world.file("written"), b"kept").expect("the file is written");
-    let trouble = || world.device.json(&["push", &file], 30)["trouble"].clone();
+    let trouble = || world.device.json(&["admin", "push", &file], 30)["trouble"].clone();
     assert!(soon(|| trouble().as_str().is_some_and(|why| why.contains("larder login"))), "{}", trouble());
     device.stop();
     world.device.log_in(world.proxy.address());
@@ -264,11 +264,11 @@ fn a_new_certificate_is_refused_until_the_next_log_in() {
     let running = running.unwrap_or_else(|why| panic!("{why}\n{}", device.log()));
     let file = device.mount().join("made");
     fs::write(&file, b"content").expect("the file is written");
-    device.run(&["push", &file.display().to_string(), "--wait"], 60).ok();
+    device.run(&["admin", "push", &file.display().to_string(), "--wait"], 60).ok();
     // Another server answers at this address. The device must not send anything to it.
     make_certificate(&cert, &key);
     signal(server.id(), libc::SIGHUP);
-    let trouble = || device.json(&["push", &file.display().to_string()], 30)["trouble"].to_string();
+    let trouble = || device.json(&["admin", "push", &file.display().to_string()], 30)["trouble"].to_string();
     let is_refused = || {
         way.redirect(None);
         way.redirect(Some(server.address()));
@@ -278,7 +278,7 @@ fn a_new_certificate_is_refused_until_the_next_log_in() {
     assert!(soon(is_refused), "{}", trouble());
     // A new log-in reaches the mount that runs.
     log_in();
-    device.run(&["push", &file.display().to_string(), "--wait"], 60).ok();
+    device.run(&["admin", "push", &file.display().to_string(), "--wait"], 60).ok();
     running.stop();
     server.stop();
 }

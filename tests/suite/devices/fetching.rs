@@ -102,7 +102,7 @@ fn nothing_moves_while_a_fetch_is_paused() {
 fn a_cancelled_fetch_is_completed_by_the_next_one() {
     let Some(world) = World::new() else { return };
     let (big, device) = half_way(&world, 64 * MIB);
-    assert_eq!(run_json(&world, &["cancel"], "big")["files"], 1);
+    assert_eq!(run_json(&world, &["admin", "cancel"], "big")["files"], 1);
     world.proxy.pause_at(None);
     let before = world.settled();
     assert_eq!(state(&world, "big"), "cancelled");
@@ -377,7 +377,7 @@ fn invalid_arguments_are_refused_with_the_reason() {
         (&["fetch", &path, "--ttl", "1h3x"][..], "\"x\" at character 4 is not a unit of time"),
         (&["fetch", &path, "--priority", "11"], "11 is not in 1..=10"),
         (&["fetch", "/tmp"], "/tmp is not in a mount of a server's project"),
-        (&["cancel"], "name a path, or give --all"),
+        (&["admin", "cancel"], "name a path, or give --all"),
         (&["pause", &path, "--all"], "cannot be used with"),
     ] {
         let done = world.device.run(arguments, 30);
@@ -385,7 +385,7 @@ fn invalid_arguments_are_refused_with_the_reason() {
     }
     let missing = world.file("missing").display().to_string();
     assert_eq!(world.device.run(&["fetch", &missing], 30).code(), 1);
-    let done = world.device.run(&["cancel", &path], 30);
+    let done = world.device.run(&["admin", "cancel", &path], 30);
     assert!(done.code() == 1 && done.stderr.contains("nothing is being fetched at this path"), "{done}");
     world.end(device);
 }

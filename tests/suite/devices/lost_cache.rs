@@ -299,7 +299,7 @@ fn every_command_names_the_files_that_a_full_disk_refused() {
         support::process::ok("getfattr", &asked, 20).stdout
     };
     let mount = world.device.mount().display().to_string();
-    let push_now = || world.device.run(&["push", &mount, "--wait", "--timeout", "20"], 60);
+    let push_now = || world.device.run(&["admin", "push", &mount, "--wait", "--timeout", "20"], 60);
     let body = world.random_bytes(16 * MIB);
     let error = write_without_room(&world, "large", &body).expect_err("the disk is full");
     assert_eq!(error.raw_os_error(), Some(libc::ENOSPC), "{error}");

@@ -319,9 +319,9 @@ fn a_removed_device_reports_how_to_log_in_again() {
     world.put("file", &world.random_bytes(MIB));
     let device = world.mount();
     assert_eq!(names(&world.device.mount()), ["file"]);
-    let devices = world.home.json(&["device", "list"], 30);
+    let devices = world.home.json(&["access", "list"], 30);
     let id = devices[0]["id"].as_str().expect("there is an id").to_owned();
-    world.home.run(&["device", "remove", &id], 30).ok();
+    world.home.run(&["access", "remove", &id], 30).ok();
     assert_eq!(errno(world.read("file")), Some(Errno::ACCESS.raw_os_error()));
     world.put("other", b"news");
     assert!(soon(|| world.device.log().contains("larder login")), "{}", world.device.log());

@@ -17,12 +17,15 @@ const COMES: Duration = Duration::from_secs(60);
 /// Runs `larder COMMAND PATH`, which must succeed. Returns its JSON output.
 #[track_caller]
 fn run_json(world: &World, command: &str, name: &str) -> Value {
-    world.device.json(&[command, &world.file(name).display().to_string()], 60)
+    let path = world.file(name).display().to_string();
+    let mut arguments: Vec<&str> = command.split(' ').collect();
+    arguments.push(&path);
+    world.device.json(&arguments, 60)
 }
 
 /// Returns how many bytes of `name` are missing on the device.
 fn missing(world: &World, name: &str) -> u64 {
-    run_json(world, "why", name)["pin_would_fetch_bytes"].as_u64().expect("there is a number")
+    run_json(world, "admin why", name)["pin_would_fetch_bytes"].as_u64().expect("there is a number")
 }
 
 #[track_caller]
@@ -127,7 +130,7 @@ fn freeing_space_keeps_pinned_and_unsent_files() {
     }
     assert_eq!(missing(&world, "kept"), 0);
     world.read("other").expect("the file is read");
-    let why = run_json(&world, "why", "other");
+    let why = run_json(&world, "admin why", "other");
     assert_eq!((&why["rule"], &why["free_would_give_bytes"]), (&Value::Null, &MIB.into()), "{why}");
     // No change arrives.
     world.proxy.cut_requests_to(Some("/commits"));
@@ -142,7 +145,7 @@ fn freeing_space_keeps_pinned_and_unsent_files() {
     assert!(kept.contains("Kept 1 file: open for writing\n"), "{kept}");
     drop(open);
 
-    let why = run_json(&world, "why", "kept/below/one");
+    let why = run_json(&world, "admin why", "kept/below/one");
     assert_eq!((&why["rule"], &why["rule_number"]), (&"pin /kept".into(), &1.into()), "{why}");
     assert_eq!((&why["by"], &why["pin_would_fetch_bytes"]), (&"admin".into(), &0.into()), "{why}");
     let unpinned = run_json(&world, "unpin", "kept");
@@ -160,8 +163,8 @@ fn why_names_the_rule_that_excludes_a_path() {
     let device = world.mount();
     assert!(fs::metadata(world.file("Videos/film")).is_ok());
     let mount = world.device.mount().display().to_string();
-    world.device.json(&["rules", "--in", &mount, "add", "exclude", "Videos"], 30);
-    let why = run_json(&world, "why", "Videos/film");
+    world.device.json(&["admin", "rules", "--in", &mount, "add", "exclude", "Videos"], 30);
+    let why = run_json(&world, "admin why", "Videos/film");
     assert_eq!(
         (&why["rule"], &why["pin_would_fetch_bytes"]),
         (&"exclude Videos".into(), &MIB.into()),

@@ -191,7 +191,7 @@ fn a_push_for_a_dead_mount_sends_all_or_says_why_not() {
     drop(file);
     let mount = device.place.mount().display().to_string();
     let push = || {
-        let pushed = device.place.run(&["push", &mount], 60).ok();
+        let pushed = device.place.run(&["admin", "push", &mount], 60).ok();
         assert!(!pushed.stderr.contains("shutting down"), "{pushed}");
         pushed.stdout
     };
@@ -212,7 +212,7 @@ fn push_stops_waiting_at_its_limit_and_says_why() {
     device.write("file", b"waits");
     let mount = device.place.mount().display().to_string();
     assert!(soon(|| {
-        let waited = device.place.run(&["push", &mount, "--wait", "--timeout", "1"], 30);
+        let waited = device.place.run(&["admin", "push", &mount, "--wait", "--timeout", "1"], 30);
         waited.code() == 75 && waited.stderr.contains("cannot be reached")
     }));
     for (command, label) in [("status", "Server"), ("limit", "Server"), ("doctor", "WRONG connection")] {
@@ -273,7 +273,11 @@ fn a_busy_folder_arrives_in_its_last_state() {
     assert_eq!(tree(&one.place.mount()).keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>());
     assert!(soon(|| tree(&two.place.mount()) == tree(&one.place.mount())));
     let mount = one.place.mount().display().to_string();
-    assert_eq!(one.place.json(&["push", &mount], 30)["refused"], 0, "a conflict without another writer");
+    assert_eq!(
+        one.place.json(&["admin", "push", &mount], 30)["refused"],
+        0,
+        "a conflict without another writer"
+    );
     world.end(vec![one, two]);
 }
 

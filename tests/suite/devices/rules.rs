@@ -20,7 +20,7 @@ const SEEN: Duration = Duration::from_secs(1);
 #[track_caller]
 fn rules(world: &World, arguments: &[&str]) -> Value {
     let mount = world.device.mount().display().to_string();
-    world.device.json(&[&["rules", "--in", &mount], arguments].concat(), 30)
+    world.device.json(&[&["admin", "rules", "--in", &mount], arguments].concat(), 30)
 }
 
 /// Returns a WebDAV client with the token of the device.
@@ -115,10 +115,10 @@ fn an_excluded_folder_disappears_within_a_second() {
     assert_eq!(listed(&mut all, ""), ["Photos", "Videos"], "the rules apply to other clients");
 
     // A change by the operator of the server reaches the device through the change feed.
-    let id = world.home.json(&["device", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.home.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
     let at_home = |arguments: &[&str]| {
         let data = world.home.data().display().to_string();
-        world.home.json(&[&["rules", "--data", &data, "--device", &id], arguments].concat(), 30)
+        world.home.json(&[&["admin", "rules", "--data", &data, "--device", &id], arguments].concat(), 30)
     };
     assert_eq!(at_home(&["list"])["rules"][0], "exclude Videos");
     at_home(&["add", "exclude", "*.bin"]);
@@ -154,7 +154,7 @@ fn rules_hold_without_the_server_and_after_a_restart() {
     assert_eq!(names(&world.device.mount()), ["note"]);
     assert_eq!(rules(&world, &[])["rules"][0], "exclude Videos");
     let mount = world.device.mount().display().to_string();
-    let refused = world.device.run(&["rules", "--in", &mount, "remove", "1"], 60);
+    let refused = world.device.run(&["admin", "rules", "--in", &mount, "remove", "1"], 60);
     assert_eq!(refused.code(), 75, "{}", refused.stderr);
     assert!(refused.stderr.contains("the server keeps the rules"), "{}", refused.stderr);
     device.kill();
@@ -171,13 +171,14 @@ fn invalid_rules_are_refused_with_the_mistake_marked() {
     let Some(world) = World::new() else { return };
     let device = world.mount();
     let mount = world.device.mount().display().to_string();
-    let refused = world.device.run(&["rules", "--in", &mount, "add", "exclude", "a/[b"], 30);
+    let refused = world.device.run(&["admin", "rules", "--in", &mount, "add", "exclude", "a/[b"], 30);
     assert_eq!(refused.code(), 2, "{}", refused.stderr);
     assert!(refused.stderr.contains("\n  exclude a/[b\n            ^\n"), "{}", refused.stderr);
     assert!(refused.stderr.contains("at character 11 opens a class"), "{}", refused.stderr);
     let file = world.device.path("rules.txt");
     fs::write(&file, "pin Photos\nexlude Videos\n").expect("the file is written");
-    let refused = world.device.run(&["rules", "--in", &mount, "set", &file.display().to_string()], 30);
+    let refused =
+        world.device.run(&["admin", "rules", "--in", &mount, "set", &file.display().to_string()], 30);
     assert_eq!(refused.code(), 2, "{}", refused.stderr);
     assert!(refused.stderr.contains("line 2:"), "{}", refused.stderr);
     assert!(refused.stderr.contains("\n  exlude Videos\n  ^^^^^^\n"), "{}", refused.stderr);
@@ -193,13 +194,13 @@ fn one_device_can_edit_the_rules_of_another() {
     assert_eq!(names(&world.device.mount()), ["Videos"]);
     // The device uses its own id, as if it were another device, so the change arrives through the change
     // feed.
-    let id = world.home.json(&["device", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.home.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
     let answer = rules(&world, &["--device", &id, "add", "exclude", "Videos"]);
     assert_eq!(answer["rules"][0], "exclude Videos", "{answer}");
     let took = until(&world, || names(&world.device.mount()).is_empty());
     assert_within(took, SEEN, "the change of rules");
     let mount = world.device.mount().display().to_string();
-    let refused = world.device.run(&["rules", "--in", &mount, "--device", "0123456789abcdef"], 30);
+    let refused = world.device.run(&["admin", "rules", "--in", &mount, "--device", "0123456789abcdef"], 30);
     assert!(refused.code() == 1 && refused.stderr.contains("there is no device"), "{refused}");
     world.end(device);
 }

@@ -20,7 +20,7 @@ fn far_time() -> String {
 
 /// Returns how many runs the audit log has.
 fn runs(place: &Place) -> i64 {
-    let log = place.json(&["audit"], 60);
+    let log = place.json(&["admin", "audit"], 60);
     let events = log["events"].as_array().expect("there is a list");
     events.iter().filter(|event| event["event"] == "schedule-run").count() as i64
 }
@@ -33,9 +33,9 @@ fn a_daily_task_runs_once_a_day_over_a_moved_clock() {
     let (machine, place) = Machine::of(Place::new());
     let mut server = place.start();
     let at = far_time();
-    let made = place.json(&["schedule", "create", "--task", "gc", "--at", &at, "--zone", "UTC"], 60);
+    let made = place.json(&["admin", "schedule", "create", "--task", "gc", "--at", &at, "--zone", "UTC"], 60);
     assert_eq!(made["next_runs"].as_array().map(Vec::len), Some(5), "{made}");
-    let list = || place.json(&["schedule", "list"], 60)[0].clone();
+    let list = || place.json(&["admin", "schedule", "list"], 60)[0].clone();
     for day in 1..=3 {
         machine.set(day * DAY_S);
         assert!(soon(|| runs(&place) == day), "day {day}: {}", list());
@@ -76,10 +76,10 @@ fn a_device_synchronises_its_folders_on_schedule() {
     let create = |folder: &str, times: &[&str]| -> Value {
         let local = device.path(folder).display().to_string();
         let remote = format!("home/{folder}");
-        device.json(&[&["schedule", "create", &local, &remote], times].concat(), 60)
+        device.json(&[&["admin", "schedule", "create", &local, &remote], times].concat(), 60)
     };
-    let run_due = || device.run(&["schedule", "serve", "--once"], 60).ok();
-    let options = ["--zone", "UTC", "--sync-deletions", "--resolve", "keep-newest"];
+    let run_due = || device.run(&["admin", "schedule", "serve", "--once"], 60).ok();
+    let options = ["--zone", "UTC", "--resolve", "keep-newest"];
     create("nightly", &[&options[..], &["--at", &far_time()]].concat());
     run_due();
     assert_eq!(content(&mut client, "/dav/home/nightly/letter"), None, "not before its time");
@@ -88,13 +88,13 @@ fn a_device_synchronises_its_folders_on_schedule() {
     machine.set(DAY_S);
     run_due();
     assert_eq!(content(&mut client, "/dav/home/nightly/letter").as_deref(), Some("dear"));
-    let listed = device.json(&["schedule", "list"], 60);
+    let listed = device.json(&["admin", "schedule", "list"], 60);
     let result = &listed[0]["last_result"];
     assert_eq!((&result["success"], &result["counts"]["sent"]), (&json!(true), &json!(1)), "{listed}");
     assert!(listed[0]["device"].is_string(), "{listed}");
 
     create("live", &["--every", "change"]);
-    let serving = LineProcess::start(&mut device.command(&["schedule", "serve"]));
+    let serving = LineProcess::start(&mut device.command(&["admin", "schedule", "serve"]));
     assert!(serving.line(60).starts_with("Ready"));
     let is_there = |path: &str| content(&mut server.client(), path).is_some();
     assert!(soon(|| is_there("/dav/home/live/letter")));

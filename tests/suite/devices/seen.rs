@@ -29,7 +29,7 @@ fn assert_is(world: &World, name: &str, state: &str, percent: &str) {
 /// Starts `larder admin events --json PATH`, and waits until it is ready.
 fn listen(world: &World, name: &str) -> LineProcess {
     let path = world.file(name).display().to_string();
-    let listening = LineProcess::start(&mut world.device.command(&["events", "--json", &path]));
+    let listening = LineProcess::start(&mut world.device.command(&["admin", "events", "--json", &path]));
     assert_eq!(event(&listening)["event"], "ready");
     listening
 }
@@ -171,7 +171,7 @@ fn the_manifest_lists_only_what_is_on_this_device() {
         world.read(name).expect("the file is read");
     }
     let top = world.device.mount().display().to_string();
-    let list = |more: &[&str]| world.device.json(&[&["manifest", &top], more].concat(), 60);
+    let list = |more: &[&str]| world.device.json(&[&["admin", "manifest", &top], more].concat(), 60);
     assert!(soon(|| list(&[])[0]["synced_at"].is_string()), "{}", list(&[]));
     let files = list(&["--hash"]);
     let of_all = |field: &str| -> Vec<Value> {

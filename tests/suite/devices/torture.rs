@@ -235,7 +235,7 @@ fn round(seed: u64, seconds: u64) -> Findings {
     }
     world.end();
     for place in [&world.home, &world.devices[0].place, &world.devices[1].place] {
-        let scrubbed = place.run(&["scrub"], CALM_S);
+        let scrubbed = place.run(&["admin", "scrub"], CALM_S);
         if scrubbed.code() != 0 {
             findings.push(format!("{scrubbed}"));
         }

@@ -54,7 +54,7 @@ fn exercise(len: u32, size: u32, ops: u64) {
     // Other doors must see the same content, and a scrub must find no damage.
     let left = std::fs::read(place.mount().join("exercised")).expect("the file is read");
     assert!(server.client().ok("GET", "/dav/home/exercised", &[], b"").body == left, "seed {seed}");
-    place.run(&["scrub"], limit_s).ok();
+    place.run(&["admin", "scrub"], limit_s).ok();
     server.stop();
     place.assert_no_panic();
 }

@@ -101,7 +101,7 @@ impl Unprivileged {
 
     fn start(&self) -> LineProcess {
         let mut command = acting(SERVER, &self.program);
-        command.args(self.place.command(&["serve", "--listen", "127.0.0.1:0"]).get_args());
+        command.args(self.place.command(&["up", "--no-mount", "--listen", "127.0.0.1:0"]).get_args());
         let server = LineProcess::start(command.env("LARDER_ADMIN_PASSWORD", PASSWORD).env("HOME", "/"));
         while !server.line(60).starts_with("Ready") {}
         server

@@ -134,7 +134,7 @@ fn download(server: &Server, source: &Path, target: &Path) {
 }
 
 fn stored_bytes(place: &Place) -> u64 {
-    let stats = place.json(&["stats"], 60);
+    let stats = place.json(&["admin", "stats"], 60);
     stats["stored_bytes"].as_u64().unwrap_or_else(|| panic!("no stored_bytes in {stats}"))
 }
 

@@ -105,7 +105,7 @@ fn a_mount_of_a_server_shows_each_project_as_a_folder() {
     assert_eq!(places, expected);
 
     let dir = team.device.mount().display().to_string();
-    let refused = team.device.run(&["manifest", &dir], LIMIT_S);
+    let refused = team.device.run(&["admin", "manifest", &dir], LIMIT_S);
     assert!(refused.code() == 2 && refused.stderr.contains(&expected[1]), "{refused}");
     assert_eq!(team.device.json(&["limit", &expected[1]], LIMIT_S)["mount"], expected[1]);
 
@@ -121,9 +121,10 @@ fn commands_about_a_device_take_all_projects_at_once() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();
     let dir = team.device.mount().display().to_string();
-    for (arguments, said) in
-        [(&["conflicts", &*dir][..], "No conflicts"), (&["push", &dir, "--wait"], "Everything is sent")]
-    {
+    for (arguments, said) in [
+        (&["conflicts", &*dir][..], "No conflicts"),
+        (&["admin", "push", &dir, "--wait"], "Everything is sent"),
+    ] {
         let done = team.device.run(arguments, LIMIT_S).ok();
         assert!(done.stdout.starts_with(said), "{done}");
     }

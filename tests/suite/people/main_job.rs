@@ -86,7 +86,9 @@ impl World {
     fn write_over_each_door(&self, source: &Path) {
         run(Command::new("cp").arg("-r").arg(source).arg(self.file("toolchain")));
         fs::write(self.file("mount"), "mount").expect("the mount is writable");
-        self.device.run(&["push", &self.device.mount().display().to_string(), "--wait"], limit_s()).ok();
+        self.device
+            .run(&["admin", "push", &self.device.mount().display().to_string(), "--wait"], limit_s())
+            .ok();
         let mut editor = self.client(EDITOR);
         editor.ok("PUT", "/dav/tools/webdav", &[], b"webdav");
         let added = json!({ "deltas": [{ "op": "add", "path": "rest", "content": base64(b"rest") }] });

@@ -74,7 +74,7 @@ fn a_user_links_a_provider_once_and_then_logs_in_there() {
     let id = list["items"][0]["id"].as_str().expect("there is an id").to_owned();
     admin.ok("DELETE", &format!("/api/auth/identities/{id}"), &[], b"");
     assert_eq!([user(&mut browser), user(&mut other)], [Value::Null, Value::Null]);
-    let events = place.json(&["audit"], LIMIT_S)["events"].clone();
+    let events = place.json(&["admin", "audit"], LIMIT_S)["events"].clone();
     let names: Vec<&str> = events
         .as_array()
         .expect("there is a list")
@@ -255,7 +255,7 @@ fn programs_get_access_after_a_log_in_with_a_provider() {
     assert!(browser.open(&page).text().contains("<code>laptop</code>"));
     assert_eq!(browser.submit(&page, &format!("csrf_token={token}")).status, 200);
     assert!(device.ended().success());
-    let devices = place.json(&["device", "list"], LIMIT_S);
+    let devices = place.json(&["access", "list"], LIMIT_S);
     assert!(devices.to_string().contains("laptop"), "{devices}");
     server.stop();
     place.assert_no_panic();

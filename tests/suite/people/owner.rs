@@ -164,7 +164,7 @@ fn published_files_can_be_read_after_a_new_log_in() {
     assert!(soon(|| sharing.has(FILM)));
     drop(publisher);
     // For the server, the machine is another device from now on.
-    owner.run(&["logout", &format!("http://{}", server.address())], 60).ok();
+    owner.run(&["admin", "logout", &format!("http://{}", server.address())], 60).ok();
     owner.log_in(server.address());
     let _publisher = sharing.publish();
     assert!(soon(|| sharing.read(FILM) == *film));
@@ -310,7 +310,7 @@ fn a_pinned_folder_is_published_without_its_content() {
     let sharing = Sharing::of(8 << 20);
     let _publisher = sharing.publish();
     assert!(soon(|| sharing.has(FILM)));
-    sharing.owner.run(&["rules", "add", "pin", "shared"], 60).ok();
+    sharing.owner.run(&["admin", "rules", "add", "pin", "shared"], 60).ok();
     // With the rule, a mount of the same device would fetch the film at once.
     let leaves = || sharing.described()["residency"] != "online-only";
     assert!(!within(Duration::from_secs(3), leaves), "{}", sharing.described());
@@ -340,7 +340,7 @@ fn mounts_are_neither_published_nor_synchronised() {
     }
     let _publisher = sharing.publish();
     assert!(soon(|| sharing.owner.json(&["status"], 60)["published"]["complete"] == true));
-    sharing.owner.run(&["push", "--wait"], 60).ok();
+    sharing.owner.run(&["admin", "push", "--wait"], 60).ok();
     let synced = sharing.owner.run(&["sync", &folder, "home/plain"], 60);
     assert!(synced.code() == 1 && synced.stdout.contains("Left out: drive"), "{synced}");
     for copy in ["shared", "plain"] {
@@ -366,7 +366,7 @@ fn what_others_change_is_not_lost_when_the_owner_goes_on() {
     let publish_later = |name: &str| {
         fs::write(sharing.folder.join(name), name).expect("the file is written");
         assert!(soon(|| sharing.has(&format!("/dav/home/shared/{name}"))), "{name} does not appear");
-        sharing.owner.run(&["push", "--wait"], 60).ok();
+        sharing.owner.run(&["admin", "push", "--wait"], 60).ok();
     };
     let read_bytes = || {
         sharing.owner.json(&["status"], 60)["published"]["read_bytes"].as_u64().expect("there is a number")

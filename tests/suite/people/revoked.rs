@@ -89,7 +89,7 @@ fn remove_busy_device() -> Duration {
         ("HEAD /dav/home/unread", ""),
     ]
     .map(|(line, fields)| Running::start(&client, line, fields));
-    let id = world.home.json(&["device", "list"], 60)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.home.json(&["access", "list"], 60)[0]["id"].as_str().expect("there is an id").to_owned();
     assert!(running.iter().all(|request| !request.end.is_finished()), "a connection ended too early");
 
     world.server().client().ok("DELETE", &format!("/api/tokens/{id}"), &[], b"");

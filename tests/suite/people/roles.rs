@@ -157,7 +157,7 @@ fn in_a_mount_the_role_decides_and_not_owners_and_modes() {
     editor.run(CHANGE).ok();
     editor.run("install -m 751 /dev/null new").ok();
     let mount = editor.place.mount().display().to_string();
-    editor.larder(&["push", &mount, "--wait", "--timeout", "60"]).ok();
+    editor.larder(&["admin", "push", &mount, "--wait", "--timeout", "60"]).ok();
     let stored = fs::metadata(world.home.mount().join("new")).expect("the server has the file");
     // The server knows no user with the number of the editor.
     assert_eq!((stored.mode() & 0o777, stored.uid()), (0o751, 0));

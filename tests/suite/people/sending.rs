@@ -249,7 +249,7 @@ fn the_link_vouches_for_a_self_signed_server() {
     }
     signal(sender.process.id(), libc::SIGINT);
     sender.process.ended();
-    assert_eq!(home.json(&["token", "list"], LIMIT_S), json!([]), "the command leaves no app password");
+    assert_eq!(home.json(&["access", "list"], LIMIT_S), json!([]), "the command leaves no app password");
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn a_terminal_shows_the_public_link_and_its_qr_code() {
 fn the_limits_of_a_device_apply_to_what_it_sends() {
     let world = World::new();
     world.file("film.mkv", 3 * MIB);
-    let devices = world.home.json(&["device", "list"], LIMIT_S);
+    let devices = world.home.json(&["access", "list"], LIMIT_S);
     let device = devices[0]["id"].as_str().expect("there is an id");
     world.home.run(&["limit", "--device", device, "--up", "1MiB/s"], LIMIT_S).ok();
     let sender = world.send(&["film.mkv"]);

@@ -123,7 +123,7 @@ fn login_of_device(place: &Place, server: &Server, password: &str, more: &[&str]
 /// Lets a command on a device send a password and more arguments, to make an app password at the server.
 fn new_token_of_device(place: &Place, server: &Server, password: &str, more: &[&str]) -> process::Finished {
     let url = format!("http://{}", server.address());
-    let arguments = [&["token", "create", "--server", &url], more].concat();
+    let arguments = [&["access", "create", "--server", &url], more].concat();
     process::start(&mut place.command(&arguments)).feed(password.as_bytes()).finish(60)
 }
 
@@ -178,7 +178,7 @@ fn a_password_with_a_second_factor_opens_nothing_alone() {
     assert_eq!(ann.ok("GET", "/api/me", &[("Larder-Code", codes[0])], b"").status, 200);
     let again = ann.send("GET", "/api/me", &[("Larder-Code", codes[0])], b"").expect("the server answers");
     assert_eq!(again.status, 401, "each code is accepted once");
-    let program = place.json(&["token", "create", "--user", "ann"], 60);
+    let program = place.json(&["access", "create", "--user", "ann"], 60);
     let program = program["token"].as_str().expect("there is a password");
     Client::new(server.address(), "ann", program).ok("PROPFIND", "/dav/home/", &[("Depth", "0")], b"");
 
@@ -194,7 +194,7 @@ fn a_password_with_a_second_factor_opens_nothing_alone() {
 
     place.run(&["user", "change", "ann", "--no-totp"], 60).ok();
     assert_eq!(ann.ok("GET", "/api/me", &[], b"").status, 200);
-    for event in place.json(&["audit"], 60)["events"].as_array().expect("there is a list") {
+    for event in place.json(&["admin", "audit"], 60)["events"].as_array().expect("there is a list") {
         let name = event["event"].as_str().expect("there is a name");
         assert!(GUIDE.contains(&format!("\n| `{name}` |")), "{name} is not in the guide");
     }
@@ -211,7 +211,7 @@ fn one_code_changes_a_password_and_ends_devices() {
     let server = place.start();
     place.log_in(server.address());
     place.run(&["user", "add", "ann"], 60).ok();
-    place.run(&["token", "create", "--user", "ann"], 60).ok();
+    place.run(&["access", "create", "--user", "ann"], 60).ok();
     let mut admin = server.client();
     let confirm = first_code(&mut admin);
     let confirmed = admin.ok("POST", "/api/auth/totp/confirm", &[JSON], confirm.as_bytes()).json();
@@ -224,7 +224,7 @@ fn one_code_changes_a_password_and_ends_devices() {
     let changed = process::start(&mut process::on_terminal(&change)).feed(answers.as_bytes()).finish(60).ok();
     assert!(changed.stdout.contains("1 device or app password of ann can log in"), "{changed}");
     assert!(changed.stdout.contains("Changed the password of ann"), "{changed}");
-    assert_eq!(place.json(&["token", "list", "--user", "ann"], 60), json!([]));
+    assert_eq!(place.json(&["access", "list", "--user", "ann"], 60), json!([]));
     server.stop();
     place.assert_no_panic();
 }
@@ -241,7 +241,7 @@ fn failed_log_ins_of_known_users_are_recorded() {
         assert_eq!(refused.status, 401, "{name}");
         refused.header("x-request-id").expect("there is an id").to_owned()
     });
-    let failed = || place.json(&["audit", "--user", "(stranger)"], 60)["events"].clone();
+    let failed = || place.json(&["admin", "audit", "--user", "(stranger)"], 60)["events"].clone();
     assert!(soon(|| failed() != json!([])), "the failure was not recorded");
     let events = failed();
     let fields = ["event", "object", "address"].map(|field| &events[0][field]);
@@ -278,7 +278,8 @@ fn uses_of_passwords_are_recorded_but_not_each() {
         program.ok("GET", "/dav/home/f.txt", &[], b"");
     }
     let recorded = |name: &str| {
-        let mut events = place.json(&["audit"], 60)["events"].as_array().expect("there is a list").clone();
+        let mut events =
+            place.json(&["admin", "audit"], 60)["events"].as_array().expect("there is a list").clone();
         events.retain(|event| event["event"] == name);
         events
     };

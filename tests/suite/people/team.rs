@@ -158,7 +158,7 @@ fn a_mount_becomes_read_only_with_its_user() {
     };
     assert_eq!(make(), None);
     let mount_point = device.mount().display().to_string();
-    device.run(&["push", &mount_point, "--wait"], LIMIT_S).ok();
+    device.run(&["admin", "push", &mount_point, "--wait"], LIMIT_S).ok();
 
     let set = |owner: &mut Client, role: &str| {
         change(owner, "PATCH", "/api/projects/photos/members/ed", &json!({ "role": role }))
@@ -169,7 +169,7 @@ fn a_mount_becomes_read_only_with_its_user() {
     assert_eq!(listed(&mut owner, "/dav/photos/"), ["/dav/photos/", "/dav/photos/1/"]);
     assert_eq!(set(&mut owner, "editor"), 200);
     assert!(soon(|| make().is_none()), "{}", device.log());
-    device.run(&["push", &mount_point, "--wait"], LIMIT_S).ok();
+    device.run(&["admin", "push", &mount_point, "--wait"], LIMIT_S).ok();
     let last = format!("/dav/photos/{}/", made.get());
     assert!(listed(&mut owner, "/dav/photos/").contains(&last), "{last}");
     mounted.stop();
@@ -252,11 +252,11 @@ fn a_mount_has_the_files_and_rules_of_its_project() {
     let mount_point = point.display().to_string();
     assert_eq!(names(&point), ["hidden", "seen"]);
     fs::write(point.join("new"), b"from the device").expect("the mount is writable");
-    device.run(&["push", &mount_point, "--wait"], LIMIT_S).ok();
+    device.run(&["admin", "push", &mount_point, "--wait"], LIMIT_S).ok();
     assert_eq!(owner.ok("GET", "/dav/Our%20photos/new", &[], b"").text(), "from the device");
     assert_eq!(listed(&mut owner, "/dav/home/"), ["/dav/home/", "/dav/home/at-home"]);
 
-    device.run(&["rules", "--in", &mount_point, "add", "exclude", "hidden"], LIMIT_S).ok();
+    device.run(&["admin", "rules", "--in", &mount_point, "add", "exclude", "hidden"], LIMIT_S).ok();
     assert!(soon(|| names(&point) == ["new", "seen"]), "{:?}", names(&point));
     mounted.stop();
     server.stop();
@@ -327,13 +327,13 @@ fn a_device_sends_no_large_file_that_exceeds_a_quota() {
     fs::write(point.join("film"), film).expect("the device has room");
 
     let mount_point = point.display().to_string();
-    let state = || device.json(&["push", &mount_point], LIMIT_S);
+    let state = || device.json(&["admin", "push", &mount_point], LIMIT_S);
     let is_refused = || state()["trouble"].as_str().is_some_and(|why| why.contains("no room"));
     assert!(soon(is_refused), "{}", state());
     assert_eq!(state()["sent_bytes"], 0);
     fs::remove_file(point.join("film")).expect("the file is removed");
     fs::write(point.join("picture"), vec![7_u8; 9 * MIB as usize]).expect("the file is written");
-    device.run(&["push", &mount_point, "--wait"], LIMIT_S).ok();
+    device.run(&["admin", "push", &mount_point, "--wait"], LIMIT_S).ok();
     assert_eq!(listed(&mut server.client(), "/dav/photos/"), ["/dav/photos/", "/dav/photos/picture"]);
     mounted.stop();
     server.stop();
@@ -365,7 +365,7 @@ fn a_mount_keeps_its_project_when_another_gets_the_name() {
     add_project(&mut owner, "photos", &anna);
     owner.ok("PUT", "/dav/photos/other", &[], b"in the second project");
     fs::write(point.join("new"), b"from the device").expect("the mount is writable");
-    device.run(&["push", &point.display().to_string(), "--wait"], LIMIT_S).ok();
+    device.run(&["admin", "push", &point.display().to_string(), "--wait"], LIMIT_S).ok();
     mounted.stop();
     let mounted = mount(&device, server.address(), "photos");
     assert_eq!(names(&point), ["new", "old"]);

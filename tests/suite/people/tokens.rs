@@ -18,7 +18,7 @@ const GUIDE: &str = include_str!("../../../docs/guide/access.md");
 /// Runs `larder access create` with these arguments.
 #[track_caller]
 fn create(place: &Place, arguments: &[&str]) -> Value {
-    place.json(&[&["token", "create"], arguments].concat(), 60)
+    place.json(&[&["access", "create"], arguments].concat(), 60)
 }
 
 #[track_caller]
@@ -99,7 +99,7 @@ fn an_app_password_allows_no_more_than_its_user_may_do() {
         stored.extend(fs::read(entry.expect("the entry is readable").path()).expect("the segment is read"));
     }
     assert!(!stored.windows(secret.len()).any(|window| window == secret.as_bytes()));
-    assert!(!place.run(&["token", "list", "--json"], 60).ok().stdout.contains(secret));
+    assert!(!place.run(&["access", "list", "--json"], 60).ok().stdout.contains(secret));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn an_app_password_ends_in_time_or_when_it_is_removed() {
     assert_eq!((seen(&mut ending), seen(&mut others)), ([200; 2], [200; 2]));
     machine.set(91 * DAY_S);
     assert_eq!((seen(&mut ending), seen(&mut others)), ([401; 2], [200; 2]));
-    place.run(&["token", "remove", text(&lasting, "id")], 60).ok();
+    place.run(&["access", "remove", text(&lasting, "id")], 60).ok();
     assert_eq!(seen(&mut others), [401; 2]);
     server.stop();
     place.assert_no_panic();
@@ -135,7 +135,7 @@ fn app_passwords_and_devices_are_listed_and_renamed() {
     place.log_in(server.address());
     let [mut program, _] = clients(&server, &created);
     created.as_object_mut().expect("there is an object").remove("token");
-    let list = |arguments: &[&str]| place.json(&[&["token", "list"], arguments].concat(), 60);
+    let list = |arguments: &[&str]| place.json(&[&["access", "list"], arguments].concat(), 60);
     assert_eq!(list(&["--user", "ann"]), json!([created]));
     let all = list(&[]);
     let kinds = [0, 1].map(|index| (text(&all[index], "kind"), text(&all[index], "scopes")));
@@ -145,8 +145,8 @@ fn app_passwords_and_devices_are_listed_and_renamed() {
     let is_noted = || list(&["--user", "ann"])[0]["last_used"]["address"] == "127.0.0.1";
     assert!(soon(is_noted), "the use was not noted");
     let id = text(&created, "id");
-    place.run(&["token", "rename", id, "old backup"], 60).ok();
-    let shown = place.run(&["token", "list"], 60).ok().stdout;
+    place.run(&["access", "rename", id, "old backup"], 60).ok();
+    let shown = place.run(&["access", "list"], 60).ok().stdout;
     assert!(shown.contains("old backup") && shown.contains("from 127.0.0.1"), "{shown}");
 
     for (arguments, code) in [
@@ -159,12 +159,12 @@ fn app_passwords_and_devices_are_listed_and_renamed() {
         (&["rename", "0123456789abcdef", "x"], 1),
         (&["remove", "0123456789abcdef"], 1),
     ] {
-        let refused = place.run(&[&["token"], arguments].concat(), 60);
+        let refused = place.run(&[&["access"], arguments].concat(), 60);
         assert_eq!(refused.code(), code, "{refused}");
     }
     server.stop();
     // The same without a server.
-    place.run(&["token", "remove", id], 60).ok();
+    place.run(&["access", "remove", id], 60).ok();
     assert_eq!(list(&[]), json!([all[1]]));
     place.assert_no_panic();
 }
@@ -176,7 +176,7 @@ fn the_audit_log_names_changes_as_the_guide_does() {
     let added = place.json(&["user", "add", "ann"], 60);
     let created = create(&place, &["--user", "ann"]);
     let id = text(&created, "id");
-    for arguments in [&["token", "rename", id, "x"][..], &["token", "remove", id]] {
+    for arguments in [&["access", "rename", id, "x"][..], &["access", "remove", id]] {
         place.run(arguments, 60).ok();
     }
     let mut ann = Client::new(server.address(), "ann", text(&added, "password"));
@@ -184,7 +184,7 @@ fn the_audit_log_names_changes_as_the_guide_does() {
     place.run(&["user", "password", "ann"], 60).ok();
     place.run(&["user", "remove", "ann"], 60).ok();
 
-    let audit = |arguments: &[&str]| place.json(&[&["audit"], arguments].concat(), 60);
+    let audit = |arguments: &[&str]| place.json(&[&["admin", "audit"], arguments].concat(), 60);
     // The use of a password is recorded some time after the answer.
     let events = |answer: &Value| {
         let mut events = answer["events"].as_array().expect("there is a list").clone();
@@ -220,7 +220,7 @@ fn the_audit_log_names_changes_as_the_guide_does() {
     assert_eq!([events(&first), events(&rest)].concat(), all);
     assert_eq!(rest["next"], Value::Null);
     for wrong in [["--limit", "0"], ["--after", "here"], ["--since", "sometime"]] {
-        let refused = place.run(&[&["audit"], &wrong[..]].concat(), 60);
+        let refused = place.run(&[&["admin", "audit"], &wrong[..]].concat(), 60);
         assert_eq!(refused.code(), 2, "{refused}");
     }
     server.stop();
@@ -253,7 +253,7 @@ fn old_users_and_devices_keep_their_access() {
             }
             let mut device = Client::bearer(server.address(), token);
             device.ok("GET", "/api/v1/projects/home", &[], b"");
-            let devices = place.json(&["device", "list"], 60);
+            let devices = place.json(&["access", "list"], 60);
             let is_there = |device: &Value| device["name"] == login["device"] && device["user"] == "admin";
             assert!(devices.as_array().expect("there is a list").iter().any(is_there), "{devices}");
             server.stop();

@@ -121,7 +121,7 @@ fn copies_made_by_any_client_share_their_chunks() {
         client.ok("PUT", &format!("/dav/home/many/{number}"), &[], format!("file {number}").as_bytes());
     }
     let numbers = || {
-        let stats = place.json(&["stats"], LIMIT_S);
+        let stats = place.json(&["admin", "stats"], LIMIT_S);
         ["stored_bytes", "log_bytes"].map(|key| stats[key].as_u64().expect("there is a number"))
     };
     let before = numbers();

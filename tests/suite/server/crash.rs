@@ -56,7 +56,7 @@ fn acknowledged_writes_survive_kill_and_files_are_never_half() {
     for worker in &mut workers {
         worker.verify(&server, &place, rounds).unwrap_or_else(|what| panic!("at the end: {what}"));
     }
-    place.run(&["scrub"], 120).ok();
+    place.run(&["admin", "scrub"], 120).ok();
     server.stop();
     place.assert_no_panic();
 }
@@ -70,7 +70,7 @@ fn load_until_death(
 ) -> usize {
     let address = server.address();
     let life = Duration::from_millis(5 + random.below(LOAD_MS));
-    let collection = (random.below(3) == 0).then(|| process::start(&mut place.command(&["gc"])));
+    let collection = (random.below(3) == 0).then(|| process::start(&mut place.command(&["admin", "gc"])));
     let operations = std::thread::scope(|scope| {
         let (ended, any_ended) = mpsc::channel();
         let running: Vec<_> = workers
@@ -102,7 +102,7 @@ fn second_server_on_a_data_directory_is_refused() {
     let place = Place::new();
     let server = place.start();
     let mut second = Command::new(support::server::LARDER);
-    second.args(["serve", "--listen", "127.0.0.1:0", "--data"]).arg(place.data());
+    second.args(["up", "--no-mount", "--listen", "127.0.0.1:0", "--data"]).arg(place.data());
     let refused = process::run(second.env("HOME", place.path("home")), 60);
     assert_eq!(refused.code(), 1, "{refused}");
     let line = refused.stderr.lines().next().unwrap_or_default();

@@ -91,7 +91,7 @@ fn full_disk_loses_nothing_and_recovers() {
         server.client().ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
         kept.remove(name);
     }
-    place.run(&["gc"], 120).ok();
+    place.run(&["admin", "gc"], 120).ok();
     let before = kept.len();
     fill(&mut server.client(), &mut random, "b", &mut kept);
     assert!(
@@ -107,7 +107,7 @@ fn full_disk_loses_nothing_and_recovers() {
     kept.insert("fits".into(), content);
     fill(&mut server.client(), &mut random, "c", &mut kept);
     assert_kept(&server, &mount, &kept);
-    place.run(&["scrub"], 120).ok();
+    place.run(&["admin", "scrub"], 120).ok();
     server.stop();
     let server = place.start();
     assert_kept(&server, &mount, &kept);
@@ -219,7 +219,7 @@ fn disk_full_to_the_last_byte_starts_serves_and_deletes() {
     assert_eq!(listed.text().matches("<D:href>").count(), kept.len() + 1, "{}", listed.text());
     drop(ballast);
     std::fs::remove_file(place.data().join("ballast")).expect("the file is removed");
-    place.run(&["gc"], 120).ok();
+    place.run(&["admin", "gc"], 120).ok();
     server.client().ok("PUT", "/dav/home/again", &[], &random.bytes(1 << 20));
     server.stop();
     place.assert_no_panic();

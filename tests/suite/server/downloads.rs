@@ -50,7 +50,7 @@ impl World {
     fn download(&self) -> Command {
         let url = format!("http://{}", self.proxy.address());
         let target = self.target().display().to_string();
-        self.place.command(&["download", "home/big", &target, "--server", &url, "--json"])
+        self.place.command(&["copy", "home/big", &target, "--server", &url, "--json"])
     }
 
     /// Runs the command, and checks what it wrote. Returns how many bytes it received.
@@ -66,14 +66,14 @@ impl World {
 
     /// Returns these fields of the transfers, newest first.
     fn transfers(&self, fields: [&str; 2]) -> Vec<[Value; 2]> {
-        let listed = self.place.json(&["transfers"], LIMIT_S);
+        let listed = self.place.json(&["admin", "transfers"], LIMIT_S);
         let listed = listed.as_array().expect("there is a list").iter();
         listed.map(|transfer| fields.map(|field| transfer[field].clone())).collect()
     }
 
     /// Limits the rate at which this machine receives.
     fn limit(&self, rate: &str) {
-        let devices = self.place.json(&["device", "list"], LIMIT_S);
+        let devices = self.place.json(&["access", "list"], LIMIT_S);
         let device = devices[0]["id"].as_str().expect("there is an id");
         self.place.run(&["limit", "--device", device, "--down", rate], LIMIT_S).ok();
     }
@@ -104,7 +104,7 @@ fn kill(running: Running) {
 }
 
 #[test]
-fn larder_download_goes_on_after_a_kill() {
+fn larder_copy_goes_on_after_a_kill() {
     let world = World::new(LENGTH);
     let half = LENGTH as u64 / 2;
     world.proxy.pause_at(Some(world.proxy.moved() + half));
@@ -153,7 +153,7 @@ fn a_download_that_arrives_wrong_fails_with_the_reason() {
 fn a_download_can_be_cancelled_from_elsewhere() {
     let world = World::new(LENGTH);
     let (running, id) = world.start_slowly();
-    world.place.run(&["transfers", "--cancel", &id], LIMIT_S).ok();
+    world.place.run(&["admin", "transfers", "--cancel", &id], LIMIT_S).ok();
     let ended = running.finish(LIMIT_S);
     assert!(ended.code() > 0 && ended.stderr.contains("cancelled"), "{ended}");
     assert!(!world.target().exists());
@@ -169,7 +169,7 @@ fn a_file_that_is_cancelled_at_its_end_does_not_appear() {
         panic!("the file does not arrive: {}", running.finish(1));
     }
     let [id, _] = world.transfers(["id", "status"]).remove(0);
-    world.place.run(&["transfers", "--cancel", id.as_str().expect("there is an id")], LIMIT_S).ok();
+    world.place.run(&["admin", "transfers", "--cancel", id.as_str().expect("there is an id")], LIMIT_S).ok();
     // The last bytes arrive together with the order.
     world.proxy.pause_at(None);
     let ended = running.finish(LIMIT_S);
@@ -182,7 +182,7 @@ fn a_file_that_is_cancelled_at_its_end_does_not_appear() {
 fn a_download_can_be_paused_from_elsewhere() {
     let world = World::new(LENGTH);
     let (running, id) = world.start_slowly();
-    world.place.run(&["transfers", "--pause", &id], LIMIT_S).ok();
+    world.place.run(&["admin", "transfers", "--pause", &id], LIMIT_S).ok();
     let now = || world.transfers(["status", "bytes_transferred"]).remove(0);
     let is_still = || {
         let before = now();
@@ -191,7 +191,7 @@ fn a_download_can_be_paused_from_elsewhere() {
     assert!(soon(is_still), "it goes on during the pause");
     assert_eq!(now()[0], "paused");
     world.limit("off");
-    world.place.run(&["transfers", "--resume", &id], LIMIT_S).ok();
+    world.place.run(&["admin", "transfers", "--resume", &id], LIMIT_S).ok();
     running.finish(LIMIT_S).ok();
     assert!(std::fs::read(world.target()).expect("the file is read") == world.content, "other content");
     world.end();
@@ -203,7 +203,7 @@ fn a_watched_list_shows_what_becomes_of_a_transfer() {
     let server = place.start();
     let mut client = server.client();
     client.ok("PUT", "/dav/home/film", &[], b"film");
-    let watching = LineProcess::start(&mut place.command(&["transfers", "--watch"]));
+    let watching = LineProcess::start(&mut place.command(&["admin", "transfers", "--watch"]));
     assert_eq!(watching.line(LIMIT_S), "No transfers");
     client.ok("POST", "/api/projects/home/files/download", &[JSON], br#"{"file_path":"film"}"#);
     // The list comes again each second, so the next ones may still have the state before.
@@ -214,7 +214,7 @@ fn a_watched_list_shows_what_becomes_of_a_transfer() {
     let listed = wait_for("pending");
     let id = listed.split(' ').next().expect("the id comes first");
     for (order, state) in [("--pause", "paused"), ("--resume", "pending"), ("--cancel", "cancelled")] {
-        place.run(&["transfers", order, id], LIMIT_S).ok();
+        place.run(&["admin", "transfers", order, id], LIMIT_S).ok();
         wait_for(state);
     }
     drop(watching);
@@ -319,23 +319,21 @@ fn a_former_owner_sees_no_transfers_of_others() {
 }
 
 #[test]
-fn larder_download_reaches_the_server_on_its_machine() {
+fn larder_copy_reaches_the_server_on_its_machine() {
     let place = Place::new();
     let server = place.start();
     let mut client = server.client();
     client.ok("MKCOL", "/dav/home/post", &[], b"");
     client.ok("PUT", "/dav/home/post/letter", &[], b"dear");
     let to = place.path("home").display().to_string();
-    place.run(&["download", "home/post/letter", &to], LIMIT_S).ok();
+    place.run(&["copy", "home/post/letter", &to], LIMIT_S).ok();
     assert_eq!(std::fs::read(place.path("home/letter")).expect("the file is read"), b"dear");
-    assert_eq!(place.json(&["token", "list"], LIMIT_S), json!([]), "its app password is gone");
-    for (from, why) in [("home/post", "is a folder"), ("home/post/bill", "does not exist")] {
-        let refused = place.run(&["download", from, &to], LIMIT_S);
-        assert!(refused.code() > 0 && refused.stderr.contains(why), "{refused}");
-    }
-    let refused = place.run(&["download", "home/post/letter", "/dev/null"], LIMIT_S);
+    assert_eq!(place.json(&["access", "list"], LIMIT_S), json!([]), "its app password is gone");
+    let refused = place.run(&["copy", "home/post/bill", &to], LIMIT_S);
+    assert!(refused.code() > 0 && refused.stderr.contains("does not exist"), "{refused}");
+    let refused = place.run(&["copy", "home/post/letter", "/dev/null"], LIMIT_S);
     assert!(refused.code() > 0 && refused.stderr.contains("not a regular file"), "{refused}");
-    let transfers = place.json(&["transfers"], LIMIT_S);
+    let transfers = place.json(&["admin", "transfers"], LIMIT_S);
     assert_eq!(transfers.as_array().map(Vec::len), Some(1), "a refused one waits for nothing: {transfers}");
     server.stop();
     place.assert_no_panic();

@@ -104,7 +104,7 @@ fn the_examples_miss_no_event_after_a_kill() {
     }
     let place = Place::new();
     let server = place.start();
-    let created = place.json(&["token", "create"], 60);
+    let created = place.json(&["access", "create"], 60);
     let token = created["token"].as_str().expect("there is a token");
     let url = format!("http://{}", server.address());
     let mut client = server.client();

@@ -86,7 +86,7 @@ fn maintenance_under_load_fails_no_read() {
     println!("{reads:?} reads meanwhile, over WebDAV and in the mount");
     assert!(reads.iter().all(|reads| reads.load(Ordering::SeqCst) > files.len()), "{reads:?}");
     assert_files(&mut server.client(), &files);
-    place.run(&["scrub"], LIMIT_S).ok();
+    place.run(&["admin", "scrub"], LIMIT_S).ok();
     server.stop();
     place.assert_no_panic();
 }
@@ -106,15 +106,15 @@ fn maintain(place: &Place, client: &mut Client, random: &mut Random, round: u64)
     let number = |of: &serde_json::Value, key: &str| {
         of[key].as_u64().unwrap_or_else(|| panic!("round {round}: no {key} in {of}"))
     };
-    let before = place.json(&["stats"], LIMIT_S);
-    let gone = place.json(&["gc"], LIMIT_S);
+    let before = place.json(&["admin", "stats"], LIMIT_S);
+    let gone = place.json(&["admin", "gc"], LIMIT_S);
     for key in ["chunks", "chunk_bytes", "segments", "moved_bytes", "freed_bytes"] {
         assert!(number(&gone, key) > 0, "round {round}: the collection freed no {key}: {gone}");
     }
     for command in ["scrub", "rebuild", "gc"] {
-        place.run(&[command], LIMIT_S).ok();
+        place.run(&["admin", command], LIMIT_S).ok();
     }
-    let after = place.json(&["stats"], LIMIT_S);
+    let after = place.json(&["admin", "stats"], LIMIT_S);
     println!("round {round}: {gone}");
     assert!(number(&after, "checkpoints") > number(&before, "checkpoints"), "{before} {after}");
 }
@@ -260,7 +260,7 @@ fn a_damaged_index_is_rebuilt() {
         let server = place.try_start().unwrap_or_else(|e| panic!("index {what}: {e}\n{}", place.log()));
         assert_files(&mut server.client(), &files);
         assert_eq!(listing(&mut server.client()), listed, "index {what}");
-        place.run(&["scrub"], LIMIT_S).ok();
+        place.run(&["admin", "scrub"], LIMIT_S).ok();
         server.stop();
     }
     place.assert_no_panic();
@@ -297,14 +297,14 @@ fn flipped_bit_is_found_named_and_harms_no_other_file() {
     assert!(!served, "damaged content was served");
     assert!(place.log().contains(&url(&path)), "the log does not name {path}: {}", place.log());
     assert_files(&mut server.client(), &files);
-    let scrubbed = place.run(&["scrub"], LIMIT_S);
+    let scrubbed = place.run(&["admin", "scrub"], LIMIT_S);
     assert_eq!(scrubbed.code(), 1, "{scrubbed}");
     assert!(scrubbed.to_string().contains(&path), "{scrubbed}");
     assert!(
         scrubbed.stderr.contains("store these files again")
             && !scrubbed.stderr.contains("larder admin scrub")
     );
-    let again = place.run(&["scrub"], LIMIT_S);
+    let again = place.run(&["admin", "scrub"], LIMIT_S);
     assert!(again.code() == 1 && again.to_string().contains(&path), "it is still damaged: {again}");
     assert_files(&mut server.client(), &files);
     // After a new upload, the file is intact again.

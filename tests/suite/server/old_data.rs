@@ -46,7 +46,7 @@ fn drives_of_earlier_versions_are_whole() {
         let server = place.start();
         assert_same(&place.path("expected"), &place.mount());
         for command in ["scrub", "rebuild", "gc"] {
-            place.run(&[command], LIMIT_S).ok();
+            place.run(&["admin", command], LIMIT_S).ok();
             assert_same(&place.path("expected"), &place.mount());
         }
         if data == "plain" {
@@ -81,7 +81,7 @@ fn an_old_drive_becomes_the_first_project() {
         server.stop();
         // What maintenance keeps and counts depends on all projects.
         for command in ["scrub", "rebuild", "gc"] {
-            place.run(&[command], LIMIT_S).ok();
+            place.run(&["admin", command], LIMIT_S).ok();
         }
         let server = place.start();
         let mut owner = server.client();
@@ -121,12 +121,12 @@ fn devices_of_earlier_versions_send_what_they_kept() {
         fs::rename(device.path("device-home"), device.path("home")).expect("the file is renamed");
 
         let mounted = device.mount_home(address).unwrap_or_else(|why| panic!("{why}\n{}", device.log()));
-        device.run(&["push", &device.mount().display().to_string(), "--wait"], LIMIT_S).ok();
+        device.run(&["admin", "push", &device.mount().display().to_string(), "--wait"], LIMIT_S).ok();
         for (file, text) in [("unsent.txt", "written offline\n"), ("unsent/versions.txt", "three\n")] {
             assert_eq!(fs::read_to_string(home.mount().join(file)).expect(file), text);
         }
         assert_same(&home.mount(), &device.mount());
-        device.run(&["scrub"], LIMIT_S).ok();
+        device.run(&["admin", "scrub"], LIMIT_S).ok();
         mounted.stop();
         server.stop();
         device.assert_no_panic();

@@ -304,7 +304,7 @@ fn service(place: &Place, arguments: &[&str]) -> Command {
 fn systemd_gets_the_status_but_no_password() {
     let place = Place::new();
     let notifications = Notifications::listen(&place);
-    let server = LineProcess::start(&mut service(&place, &["serve", "--listen", "127.0.0.1:0"]));
+    let server = LineProcess::start(&mut service(&place, &["up", "--no-mount", "--listen", "127.0.0.1:0"]));
     let [_, user] = [(); 2].map(|()| server.line(LIMIT_S));
     let password = user
         .split("password ")

@@ -33,15 +33,15 @@ fn a_command_does_the_same_locally_and_remotely() {
     for field in ["role", "payer", "quota", "members"] {
         assert_eq!(added[0][field], added[1][field], "{field}");
     }
-    here(&["member", "add", "photos", "ann", "--role", "viewer"]);
-    there(&["member", "add", "films", "ann", "--role", "viewer"]);
-    there(&["member", "change", "films", "ann", "--role", "editor"]);
+    here(&["project", "member", "add", "photos", "ann", "--role", "viewer"]);
+    there(&["project", "member", "add", "films", "ann", "--role", "viewer"]);
+    there(&["project", "member", "change", "films", "ann", "--role", "editor"]);
     here(&["project", "change", "photos", "--quota", "10GiB", "--name", "pictures"]);
     there(&["project", "remove", "films"]);
     here(&["project", "restore", "films"]);
     there(&["user", "change", "ann", "--quota", "20GiB"]);
 
-    let pictures = here(&["member", "list", "pictures"]);
+    let pictures = here(&["project", "member", "list", "pictures"]);
     assert_eq!((&pictures[1]["user"], &pictures[1]["role"]), (&json!("ann"), &json!("viewer")));
     let mut client = Client::new(server.address(), "admin", PASSWORD);
     client.ok("PUT", "/dav/home/%C3%9Cbung.txt", &[], b"1");
@@ -49,14 +49,14 @@ fn a_command_does_the_same_locally_and_remotely() {
     for arguments in [
         &["user", "list"][..],
         &["project", "list"],
-        &["member", "list", "pictures"],
-        &["member", "list", "films"],
+        &["project", "member", "list", "pictures"],
+        &["project", "member", "list", "films"],
         &["search", "ubu", "home"],
-        &["audit"],
+        &["admin", "audit"],
     ] {
         assert_eq!(here(arguments), there(arguments), "{arguments:?}");
     }
-    let log = here(&["audit"]);
+    let log = here(&["admin", "audit"]);
     let events = log["events"].as_array().expect("there is a list");
     for event in events {
         let name = event["event"].as_str().expect("there is a name");
@@ -98,7 +98,7 @@ fn an_admin_names_a_project_as_its_members_do() {
     here(&["project", "add", "letters", "--owner", "ann", "--keep-days", "5"]);
     let changed = there(&["project", "change", "letters", "--keep-days", "home"]);
     assert_eq!(changed["history_days"], Value::Null);
-    let about = ["audit", "--project", "letters"];
+    let about = ["admin", "audit", "--project", "letters"];
     assert_eq!(here(&about), there(&about));
     let events = here(&about)["events"].clone();
     assert_eq!(there(&["project", "add", "team", "--quota", "5KiB"])["quota"], 5120);
@@ -143,7 +143,7 @@ fn a_machine_without_a_drive_manages_its_last_log_in() {
 fn programs_use_the_api_with_an_app_password() {
     let place = Place::new();
     let server = place.start();
-    let created = place.json(&["token", "create", "script"], 60);
+    let created = place.json(&["access", "create", "script"], 60);
     let token = created["token"].as_str().expect("there is a token");
     let clients = [Client::new(server.address(), "admin", token), Client::bearer(server.address(), token)];
     for mut client in clients {
@@ -210,9 +210,9 @@ fn access_is_given_and_ended_alike_locally_and_remotely() {
 
     for (create, end, list) in [
         (
-            &["token", "create", "x", "--scope", "write", "--project", "home", "--expires", "90d"][..],
-            &["token", "remove"][..],
-            &["token", "list"][..],
+            &["access", "create", "x", "--scope", "write", "--project", "home", "--expires", "90d"][..],
+            &["access", "remove"][..],
+            &["access", "list"][..],
         ),
         (
             &["invite", "create", "home", "--role", "viewer", "--uses", "3"],
@@ -235,11 +235,11 @@ fn access_is_given_and_ended_alike_locally_and_remotely() {
     let ids = devices.each_ref().map(id);
     let [first, second] = ids.each_ref().map(String::as_str);
     let renamed =
-        [here(&["token", "rename", first, "laptop"]), there(&["token", "rename", second, "laptop"])];
+        [here(&["access", "rename", first, "laptop"]), there(&["access", "rename", second, "laptop"])];
     let renamed = renamed.map(comparable);
     assert_eq!(renamed[0], renamed[1]);
     assert_eq!(renamed[0]["name"], "laptop");
-    remove([first, second], &["device", "remove"], &["device", "list"]);
+    remove([first, second], &["access", "remove"], &["access", "list"]);
     server.stop();
     place.assert_no_panic();
 }

@@ -115,12 +115,12 @@ impl World {
 }
 
 #[test]
-fn larder_upload_goes_on_after_kills_of_both_ends() {
+fn larder_copy_goes_on_after_kills_of_both_ends() {
     let mut world = World::new();
     world.place.log_in(world.proxy.address());
     let url = world.url();
     let file = world.file.display().to_string();
-    let command = || world.place.command(&["upload", &file, "home", "--server", &url, "--json"]);
+    let command = || world.place.command(&["copy", &file, "home", "--server", &url, "--json"]);
     let before = world.proxy.sent();
     world.start_and_hold(&mut command(), 30).kill();
     world.proxy.pause_sending_at(None);
@@ -145,37 +145,35 @@ fn unfinished_uploads_are_listed_and_can_be_cancelled() {
     let new = json!({ "file_name": "film", "total_size": 1000 }).to_string();
     let started = server.client().ok("POST", "/api/sync/upload/start", &[JSON], new.as_bytes()).json();
     let id = started["upload_id"].as_str().expect("there is an id");
-    let listed = || place.json(&["upload", "--list"], LIMIT_S);
+    let listed = || place.json(&["copy", "--list"], LIMIT_S);
     let uploads = listed();
     let shown = ["upload_id", "path", "received_size"].map(|field| uploads[0][field].clone());
     assert_eq!(shown, [json!(id), json!("film"), json!(0)]);
-    place.run(&["upload", "--cancel", id], LIMIT_S).ok();
+    place.run(&["copy", "--cancel", id], LIMIT_S).ok();
     assert_eq!(listed(), json!([]));
-    assert_eq!(place.run(&["upload", "--cancel", id], LIMIT_S).code(), 1);
+    assert_eq!(place.run(&["copy", "--cancel", id], LIMIT_S).code(), 1);
     server.stop();
     place.assert_no_panic();
 }
 
 #[test]
-fn larder_upload_reaches_the_server_on_its_machine() {
+fn larder_copy_reaches_the_server_on_its_machine() {
     let place = Place::new();
     let letters = ["empty", "letter"].map(|name| place.path(name).display().to_string());
     std::fs::write(&letters[0], "").expect("the file is written");
     std::fs::write(&letters[1], "dear").expect("the file is written");
-    let upload = |to: &str| place.run(&["upload", &letters[0], &letters[1], to], LIMIT_S);
+    let upload = |to: &str| place.run(&["copy", &letters[0], &letters[1], to], LIMIT_S);
     let server = place.start();
     server.client().ok("MKCOL", "/dav/home/post", &[], b"");
     let done = upload("home/post").ok();
     assert!(done.stdout.ends_with("to home/post/letter\n"), "{done}");
     check(&place, &server, "post/empty", b"");
     check(&place, &server, "post/letter", b"dear");
-    assert_eq!(place.json(&["token", "list"], LIMIT_S), json!([]), "its app password is gone");
+    assert_eq!(place.json(&["access", "list"], LIMIT_S), json!([]), "its app password is gone");
     upload("home/new/folder").ok();
     check(&place, &server, "new/folder/letter", b"dear");
     let refused = upload("nothing");
     assert!(refused.code() == 1 && refused.stderr.contains("does not exist"), "{refused}");
-    let folder = place.run(&["upload", &place.path("home").display().to_string(), "home"], LIMIT_S);
-    assert!(folder.code() == 1 && folder.stderr.contains("is a folder"), "{folder}");
     server.stop();
     let stopped = upload("home");
     assert!(stopped.code() == 75 && stopped.stderr.contains("larder up --no-mount"), "{stopped}");

@@ -286,7 +286,7 @@ impl Place {
                 command.arg(watchdog.point());
                 command
             }
-            None => self.command(&["serve"]),
+            None => self.command(&["up", "--no-mount"]),
         };
         let Some(namespace) = &self.namespace else {
             let listen = format!("127.0.0.1:{}", self.port);

@@ -168,7 +168,7 @@ impl Device {
     /// Returns the output of `larder admin push`.
     pub fn not_sent(&self) -> Value {
         let mount = self.place.mount().display().to_string();
-        self.place.json(&["push", &mount], 30)
+        self.place.json(&["admin", "push", &mount], 30)
     }
 
     pub fn waiting(&self) -> u64 {
@@ -197,7 +197,7 @@ impl Device {
 #[track_caller]
 pub fn push(device: &Place) {
     let mount = device.mount().display().to_string();
-    let pushed = device.run(&["push", &mount, "--wait", "--timeout", SENT_S], PUSHED_S);
+    let pushed = device.run(&["admin", "push", &mount, "--wait", "--timeout", SENT_S], PUSHED_S);
     assert_eq!(pushed.code(), 0, "{pushed}\n{}", device.log());
 }
 

@@ -133,7 +133,7 @@ pub fn start(options: &Options, server: &Server, table: &mut Table, round: usize
     let began = Instant::now();
     let process = owner.publish(options)?;
     let compared = owner.compared(options, began)?;
-    let push = ["push", "--wait", "--timeout", "7200", "--data"];
+    let push = ["admin", "push", "--wait", "--timeout", "7200", "--data"];
     let pushed = owner.device.command(options).args(push).arg(owner.data()).output()?;
     if !pushed.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&pushed.stderr).trim().to_owned()));

@@ -86,7 +86,6 @@ impl Questions for AtTerminal {
 
     fn user(&self, server: &str) -> Result<String> {
         if self.password_stdin || !prompt::can_ask() {
-            // Scripts of earlier versions rely on it.
             return Ok(ADMIN.to_owned());
         }
         prompt::answer(&format!("User name at {server}: "))

@@ -1,5 +1,5 @@
-//! `larder serve`, an earlier word for `larder up --no-mount`, and the part that both have in common.
-//! `daemon` carries out the plan that is made here. `larder mount` and `larder publish` use `plan`, too.
+//! Starts the server for `larder up`. `daemon` carries out the plan that is made here. `larder mount` and
+//! `larder publish` use `plan`, too.
 
 use crate::cli::context::CliContext;
 use crate::cli::prompt;
@@ -14,27 +14,9 @@ use crate::daemon::run::{DaemonPlan, MountPlan, run};
 use crate::daemon::{self, http_server};
 use crate::drive::seat;
 use crate::remote::address::RemoteAddress;
-use clap::Args;
 use larder_core::{Error, Result};
 use std::path::Path;
 use std::process::ExitCode;
-
-/// Serve WebDAV without a mount
-#[derive(Args, Debug)]
-pub struct ServeArgs {
-    #[command(flatten)]
-    server: ServerOptions,
-}
-
-impl ServeArgs {
-    /// Serves the drive.
-    ///
-    /// # Errors
-    /// Errors from [`serve`].
-    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        serve(context, &self.server, None)
-    }
-}
 
 /// Serves the drive, and mounts it if `mount` is given.
 ///

@@ -207,6 +207,25 @@ impl Download<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        copy: CopyArgs,
+    }
+
+    #[test]
+    fn paths_are_required_unless_uploads_are_listed_or_canceled() {
+        let parse = |line: &str| Line::try_parse_from(line.split(' ')).map(|line| line.copy);
+        assert_eq!(parse("copy a b home").expect("the paths are valid").paths, ["a", "b", "home"]);
+        for line in ["copy --list", "copy --cancel 7"] {
+            assert!(parse(line).expect("no path is needed").unfinished.are_meant(), "{line}");
+        }
+        for wrong in ["copy", "copy a home --list", "copy --list --cancel 7"] {
+            assert!(parse(wrong).is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn one_side_of_a_copy_is_on_this_machine() {

@@ -1,61 +1,10 @@
-//! Receives a file of a project, without a mount: for `larder copy`, and for `larder download`, the word of
-//! earlier versions.
+//! Downloads a file of a project for `larder copy`.
 
 use super::access::{ProjectAccess, with_progress};
-use super::team_server::ServerOption;
 use crate::cli::context::CliContext;
-use crate::cli::project_path::ProjectPath;
-use clap::Args;
 use larder_core::Result;
 use larder_remote::transfer::{DownloadOptions, DownloadedFile, RemoteFile, download};
-use larder_team::Scopes;
 use serde_json::json;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-
-/// Receive a file of a project, without a mount
-///
-/// After an interruption, the same command receives only what is missing. The file appears once all of it is
-/// there. It replaces an earlier copy, of which it takes over what is the same.
-#[derive(Args, Debug)]
-pub struct DownloadArgs {
-    #[command(flatten)]
-    server: ServerOption,
-    /// Name or id of the project, and the path of the file in it, such as photos/2026/beach.jpg
-    #[arg(value_name = "PROJECT/PATH")]
-    from: String,
-    /// File to write, or folder for it [default: the current directory]
-    #[arg(value_name = "DEST")]
-    to: Option<PathBuf>,
-    /// Priority from 1 to 10, the most urgent: it gets more connections
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=10))]
-    priority: u8,
-    /// Wait for the server as long as it takes
-    #[arg(long)]
-    wait: bool,
-}
-
-impl DownloadArgs {
-    /// Receives the file, and prints where it is.
-    ///
-    /// # Errors
-    /// `Invalid` for a bad source; errors from [`ProjectAccess::find`] and [`receive`].
-    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let from = ProjectPath::parse(&self.from)?;
-        let server = self.server.find_for(context, &from)?;
-        let access = ProjectAccess::find(&server, &from.project, Scopes::Read)?;
-        let to = self.to.as_deref().unwrap_or(Path::new("."));
-        let options = DownloadOptions {
-            to,
-            connections: connections(self.priority),
-            waits: self.wait,
-            has_peers: context.has_peers(),
-        };
-        let from = RemoteFile { project: &from.project, path: &from.path };
-        receive(context, &access, &from, options)?;
-        Ok(ExitCode::SUCCESS)
-    }
-}
 
 /// Receives a file, and prints where it is.
 ///

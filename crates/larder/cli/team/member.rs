@@ -1,26 +1,16 @@
-//! `larder project member`: manages who sees a project, and what they may do there. Earlier versions had
-//! `larder member`.
+//! `larder project member`: manages who sees a project, and what they may do there.
 
 use super::RoleArg;
-use super::team_server::{ServerOption, TeamServer};
+use super::team_server::TeamServer;
 use crate::cli::context::CliContext;
 use crate::cli::output::Table;
 use crate::time::local;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result, Role};
 use larder_messages::{Member, MemberChange, NewMember};
 use serde_json::{Value, json};
 use std::process::ExitCode;
-
-/// Manage the members of a project
-#[derive(Args, Debug)]
-pub struct MemberArgs {
-    #[command(flatten)]
-    server: ServerOption,
-    #[command(subcommand)]
-    command: MemberCommand,
-}
 
 /// Subcommands of `larder project member`.
 #[derive(Subcommand, Debug)]
@@ -63,13 +53,6 @@ pub enum MemberCommand {
         /// User name
         user: String,
     },
-}
-
-impl MemberArgs {
-    /// Lists or changes the members of a project.
-    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        self.command.run(context, &self.server.find(context)?)
-    }
 }
 
 impl MemberCommand {

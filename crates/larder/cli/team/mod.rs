@@ -6,10 +6,9 @@
 mod access;
 pub mod audit;
 pub mod copy;
-pub mod device;
-pub mod download;
+mod download;
 pub mod invite;
-pub mod member;
+mod member;
 pub mod password;
 pub mod project;
 pub mod rooms;
@@ -20,7 +19,7 @@ pub mod team_server;
 pub mod token;
 pub mod transfers;
 pub mod undo;
-pub mod upload;
+mod upload;
 pub mod user;
 
 use crate::cli::output::{number, size};

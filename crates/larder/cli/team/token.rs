@@ -135,7 +135,7 @@ pub(super) fn all_tokens(
 }
 
 /// Removes a device or an app password.
-pub(super) fn remove(context: &CliContext, server: &TeamServer, id: &str) -> Result<()> {
+fn remove(context: &CliContext, server: &TeamServer, id: &str) -> Result<()> {
     server.ask("DELETE", &path(id), None)?;
     context.show(&json!({ "id": id }), |_: Value| format!("Removed {id}\n"))
 }

@@ -47,7 +47,7 @@ fn a_toolchain_is_listed_at_once_and_fetched_on_demand() {
     let (device, took) = mounted(&world);
     assert_within(took, MOUNTED_WITHIN, "the first mount");
     assert_eq!(listing(&world.file("toolchain")), listing(Path::new(&source)));
-    let stored = world.device.json(&["stats"], 60);
+    let stored = world.device.json(&["admin", "stats"], 60);
     assert_eq!(chunks(&stored), 0, "names and attributes only: {stored}");
 
     let before = world.settled();
@@ -140,7 +140,10 @@ fn chunks(stats: &Value) -> u64 {
 }
 
 fn order(world: &World, what: &str, name: &str) -> Value {
-    world.device.json(&[what, &text(&world.file(name))], 60)
+    let path = text(&world.file(name));
+    let mut arguments: Vec<&str> = what.split(' ').collect();
+    arguments.push(&path);
+    world.device.json(&arguments, 60)
 }
 
 fn state(world: &World, name: &str) -> String {
@@ -183,7 +186,7 @@ fn paused_and_resumed(world: &World, hash: &blake3::Hash) {
 
 fn cancelled_and_fetched_again(world: &World, hash: &blake3::Hash) {
     let before = world.settled();
-    let came = fetch_until(world, "other", OTHER / 2, "cancel") - before;
+    let came = fetch_until(world, "other", OTHER / 2, "admin cancel") - before;
     assert!(came < OTHER, "it was cancelled before its end");
     order(world, "fetch", "other");
     assert!(
@@ -205,7 +208,9 @@ fn one_byte_goes_up(world: &World) {
     file.read_exact_at(&mut byte, at).expect("the data is read");
     file.write_all_at(&[!byte[0]], at).expect("the data is written");
     drop(file);
-    world.device.json(&["push", &text(&world.device.mount()), "--wait", "--timeout", "100"], LIMIT_S);
+    world
+        .device
+        .json(&["admin", "push", &text(&world.device.mount()), "--wait", "--timeout", "100"], LIMIT_S);
     let moved = (world.settled() - down, world.proxy.sent() - up);
     assert!(moved.0.max(moved.1) < 3 * MIB, "{moved:?} bytes down and up for one");
     let there = File::open(world.home.mount().join("big")).expect("the file opens");

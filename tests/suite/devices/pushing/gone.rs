@@ -42,7 +42,7 @@ fn written_while_they_go(mut world: World, forgets: bool, away: Away) {
     }
     world.server().client().ok("DELETE", "/dav/home/D1", &[], b"");
     if forgets {
-        world.home.run(&["gc"], 60).ok();
+        world.home.run(&["admin", "gc"], 60).ok();
     }
     world.server_dies();
     if away == Away::Dead {

@@ -201,10 +201,10 @@ fn rules_of_a_restored_server_apply_despite_a_known_version() {
         world.server().client().ok("PUT", &format!("/dav/home/{name}"), &[], b"x");
     }
     let mut device = world.device();
-    let id = world.home.json(&["device", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.home.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
     let exclude = |world: &World, name: &str| {
         let data = text(world.home.data());
-        let add = ["rules", "--data", &data, "--device", &id, "add", "exclude", name];
+        let add = ["admin", "rules", "--data", &data, "--device", &id, "add", "exclude", name];
         assert_eq!(world.home.json(&add, 30)["version"], 1);
     };
     let backup = backed_up_without(&mut world, &mut device);

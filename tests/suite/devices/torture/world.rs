@@ -155,7 +155,7 @@ impl World {
                 if is_slow && is_fast { "link slow" } else { "limit that failed" }
             }
             9 => {
-                let collected = self.home.run(&["gc"], CALM_S);
+                let collected = self.home.run(&["admin", "gc"], CALM_S);
                 if collected.code() == 0 { "collection" } else { "collection that failed" }
             }
             10 | 11 => {
@@ -219,7 +219,7 @@ impl Device {
     /// Returns the number of changes that are not sent.
     pub fn waiting(&self) -> u64 {
         let mount = self.top().display().to_string();
-        self.place.json(&["push", &mount], 60)["changes"].as_u64().expect("there is a number")
+        self.place.json(&["admin", "push", &mount], 60)["changes"].as_u64().expect("there is a number")
     }
 
     /// Sends all changes.
@@ -229,8 +229,8 @@ impl Device {
     pub fn push(&self) -> Result<(), String> {
         let mount = self.top().display().to_string();
         let limit = (CALM_S - 60).to_string();
-        let pushed = self.place.run(&["push", &mount, "--wait", "--timeout", &limit], CALM_S);
-        let left = self.place.json(&["push", &mount], 60);
+        let pushed = self.place.run(&["admin", "push", &mount, "--wait", "--timeout", &limit], CALM_S);
+        let left = self.place.json(&["admin", "push", &mount], 60);
         match (pushed.code(), left["changes"].as_u64()) {
             (0, Some(0)) => Ok(()),
             _ => Err(format!("not sent: {left}")),

@@ -77,7 +77,7 @@ fn new_files_that_rules_may_hide_do_not_hold_up_a_listing() {
     let device = world.mount();
     let mount = world.device.mount();
     let at = mount.display().to_string();
-    world.device.run(&["rules", "--in", &at, "add", "exclude", "**/*.hidden"], 30).ok();
+    world.device.run(&["admin", "rules", "--in", &at, "add", "exclude", "**/*.hidden"], 30).ok();
     let all = names(&mount);
     // The kernel remembers that these do not exist, so it does not ask again before it creates them.
     let files: Vec<_> = own.iter().map(|name| world.file(name).join("new")).collect();

@@ -47,7 +47,7 @@ fn members_nearby_read_from_the_machine_of_the_owner() {
     let download = |name: &str| {
         let target = member.path(name).display().to_string();
         let url = format!("http://{}", server.address());
-        member.run(&["download", "home/shared/film", &target, "--server", &url], LIMIT_S)
+        member.run(&["copy", "home/shared/film", &target, "--server", &url], LIMIT_S)
     };
     let is_direct = |attempt: usize| {
         let sent_before = proxy.sent();

@@ -51,10 +51,10 @@ fn an_owner_can_remove_a_lock_on_the_whole_drive() {
 
     let _ = lock(&mut target.editor(), "/dav/home/d/", EXCLUSIVE, "infinity");
     assert_eq!(put(&mut owner), 423);
-    let ended = target.place.json(&["unlock", "/d/kept"], 60);
+    let ended = target.place.json(&["admin", "unlock", "/d/kept"], 60);
     assert_eq!((&ended[0]["user"], &ended[0]["path"]), (&"ed".into(), &"d".into()));
     assert_eq!(put(&mut owner), 204);
-    let none = target.place.run(&["unlock", "/d/kept"], 60).ok();
+    let none = target.place.run(&["admin", "unlock", "/d/kept"], 60).ok();
     assert_eq!(none.stdout, "No locks\n");
 
     let _ = lock(&mut target.editor(), "/dav/home/d/", EXCLUSIVE, "infinity");

@@ -268,7 +268,7 @@ fn only_editors_bring_a_project_into_a_room() {
     let id = accept(&mut guest, &offered, json!({}));
     once_set(&mut guest, &id, "file_hash");
 
-    place.run(&["member", "change", "home", "cleo", "--role", "viewer"], 60).ok();
+    place.run(&["project", "member", "change", "home", "cleo", "--role", "viewer"], 60).ok();
     assert_eq!([status(&mut guest, "offer", secret.clone()), status(&mut cleo, "offer", secret)], [401, 403]);
     let offer = guest.post("offer", json!({ "filename": "a", "file_size": 1 }));
     let line = format!("{}/accept", text(&offer, "transfer_id"));

@@ -13,7 +13,7 @@ const TUS_JS: &str = "LARDER_TEST_TUS_JS";
 
 /// Returns a command that runs a program of this repository, with an app password.
 fn command(world: &World, interpreter: &str, program: &str) -> Command {
-    let created = world.place.json(&["token", "create", "program", "--scope", "write"], LIMIT_S);
+    let created = world.place.json(&["access", "create", "program", "--scope", "write"], LIMIT_S);
     let mut command = Command::new(interpreter);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(program));
     command.env("LARDER_TOKEN", created["token"].as_str().expect("there is a token"));

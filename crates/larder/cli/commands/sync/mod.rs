@@ -66,9 +66,6 @@ pub struct SyncArgs {
     /// Keep on one side what was deleted on the other
     #[arg(long)]
     keep_deleted: bool,
-    /// The default. Earlier versions needed it
-    #[arg(long, hide = true, conflicts_with = "keep_deleted")]
-    sync_deletions: bool,
     /// Show what would be done, and do nothing
     #[arg(long, conflicts_with = "start_over")]
     dry_run: bool,

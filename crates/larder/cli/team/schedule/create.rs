@@ -32,7 +32,7 @@ pub struct CreateArgs {
         value_enum,
         value_name = "scrub|gc|audit-report|drill",
         hide_possible_values = true,
-        conflicts_with_all = ["dir", "with", "keep_deleted", "sync_deletions", "resolve"]
+        conflicts_with_all = ["dir", "with", "keep_deleted", "resolve"]
     )]
     task: Option<TaskArg>,
     /// Days on which it runs: day, a name such as monday, 1 to 31 for a day of each month, or last; or
@@ -54,9 +54,6 @@ pub struct CreateArgs {
     /// Keep files on one side that were deleted on the other one
     #[arg(long)]
     keep_deleted: bool,
-    /// The default. Earlier versions needed it
-    #[arg(long, hide = true, conflicts_with = "keep_deleted")]
-    sync_deletions: bool,
     /// What a file contains that was changed on both sides: keep-both, keep-newest, keep-local or keep-server
     /// [default: that of `larder sync`]
     #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true)]
