@@ -165,7 +165,7 @@ fn locks_uploads_sessions_and_cursors_outlive_a_killed_owner() {
     };
     let before = fingerprint(&mut client);
     first.place.run(&["project", "add", "photos"], LIMIT_S).ok();
-    let device = client.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"laptop"}"#).json();
+    let device = client.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
     let mut device = Client::bearer(first.address, device["token"].as_str().expect("there is a token"));
     let cursor = device.ok("GET", "/api/v1/projects/home", &[], b"").json()["cursor"].take();
     first.put("last", b"acknowledged");

@@ -77,7 +77,7 @@ fn by_tus(server: &Server, bytes: &[u8]) -> io::Result<f64> {
     let new = format!(
         "Tus-Resumable: 1.0.0\r\nUpload-Length: {length}\r\nUpload-Metadata: filename {NAME_IN_BASE64}\r\n"
     );
-    http.ask("POST", "/api/v1/tus", &new, Body::Empty)?.success("a creation")?;
+    http.ask("POST", "/api/tus", &new, Body::Empty)?.success("a creation")?;
     let address = http.location.take().ok_or_else(|| io::Error::other("the upload has no address"))?;
     let headers = "Tus-Resumable: 1.0.0\r\nUpload-Offset: 0\r\n\
                    Content-Type: application/offset+octet-stream\r\n";

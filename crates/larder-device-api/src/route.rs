@@ -8,7 +8,7 @@ use larder_core::chunker::MAX_BYTES as CHUNK_MAX_BYTES;
 use larder_core::{ChunkId, ErrorKind, NodeId};
 use larder_protocol::{ASKED_MAX, CHUNK_ID_BYTES, PUSHED_MAX_BYTES, SENT_MAX, bytes_of};
 use larder_store::catalog::RECORD_MAX_BYTES;
-use larder_team::{HOME, ProjectAction};
+use larder_team::ProjectAction;
 use std::borrow::Cow;
 
 /// The longest path, in bytes. The longest valid one has the name of a project of 255 bytes, each written as
@@ -53,11 +53,8 @@ impl Route {
         let nothing = || Failure::new(StatusCode::NOT_FOUND, ErrorKind::NotFound, "no API call has this URL");
         let rest = path.strip_prefix("/api/v1/").filter(|_| path.len() <= PATH_MAX_BYTES);
         let segments: Vec<&str> = rest.ok_or_else(nothing)?.split('/').collect();
-        let [first, ref rest @ ..] = segments[..] else { return Err(nothing()) };
-        match (first, rest) {
-            // The only path that the first servers and devices know.
-            ("devices", [id, "rules"]) => Ok((Route::Rules((*id).to_owned()), HOME.into())),
-            ("projects", [project, rest @ ..]) if !project.is_empty() => {
+        match segments[..] {
+            ["projects", project, ref rest @ ..] if !project.is_empty() => {
                 Ok((Self::in_project(rest)?.ok_or_else(nothing)?, decoded(project)?))
             }
             _ => Err(nothing()),
@@ -203,19 +200,17 @@ mod tests {
             ("/api/v1/projects/home/chunks/read", Route::FileChunks, "home"),
             ("/api/v1/projects/%C3%BCber%20uns", Route::Project, "über uns"),
             ("/api/v1/projects/work/devices/x/rules", Route::Rules("x".to_owned()), "work"),
-            ("/api/v1/devices/x/rules", Route::Rules("x".to_owned()), "home"),
         ] {
             assert_eq!(Route::parse(path).expect(path), (route, Cow::Borrowed(project)), "{path}");
         }
-        let long = format!("/api/v1/devices/{}/rules", "x".repeat(PATH_MAX_BYTES));
+        let long = format!("/api/v1/projects/home/devices/{}/rules", "x".repeat(PATH_MAX_BYTES));
         let unknown = [
             "/api",
             "/api/",
             "/api/v1",
             "/api/v1/",
             "/api/v2/devices",
-            "/api/v1/devices/",
-            "/api/v1/devices/a/b",
+            "/api/v1/other/x/rules",
             "/api/v1/projects",
             "/api/v1/projects/",
             "/api/v1/projects/home/",
@@ -242,6 +237,6 @@ mod tests {
     #[test]
     fn no_path_of_a_call_panics() {
         let chunk = format!("/api/v1/projects/%C3%BCber%20uns/nodes/7/chunks/{}", "0f".repeat(32));
-        fuzz_text(&[&chunk, "/api/v1/devices/x/rules"], |path| drop(Route::parse(path)));
+        fuzz_text(&[&chunk, "/api/v1/projects/home/devices/x/rules"], |path| drop(Route::parse(path)));
     }
 }

@@ -27,8 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The first project of each server. The rules of devices in it have a path without a project, which also
-/// servers of earlier releases know.
+/// The first project of each server.
 pub(crate) const HOME: &str = "home";
 
 /// A project at a server, accessed as one device.
@@ -96,7 +95,7 @@ impl HttpOrigin {
     /// Returns the id of the project, which stays the same when its name changes.
     ///
     /// # Errors
-    /// Errors as for every call of [`Origin`]; `NotFound` from a server of the first release.
+    /// Errors as for every call of [`Origin`].
     pub fn project_id(&self) -> Result<String> {
         let path = format!("/api/projects/{}", self.project);
         let found: Value = self.connection.json(Method::GET, &path, Vec::new())?;
@@ -115,8 +114,7 @@ impl HttpOrigin {
 
     /// Returns the API path of the rules of `device`, or of this device.
     fn rules_path(&self, device: Option<&str>) -> String {
-        let path = format!("devices/{}/rules", device.unwrap_or("current"));
-        if self.project == HOME { path } else { self.path(&format!("/{path}")) }
+        self.path(&format!("/devices/{}/rules", device.unwrap_or("current")))
     }
 
     pub(crate) fn json<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {

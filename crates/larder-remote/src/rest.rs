@@ -64,11 +64,11 @@ impl ApiClient {
     }
 
     pub(crate) fn claim_run(&self) -> Result<NextRun> {
-        self.json(Method::POST, "/api/sync/schedule/claim", Vec::new())
+        self.json(Method::POST, "/api/devices/current/runs", Vec::new())
     }
 
     pub(crate) fn report_run(&self, schedule: &str, report: &NewRunReport) -> Result<IgnoredAny> {
-        self.call(Method::POST, &format!("/api/sync/schedule/{schedule}/report"), report)
+        self.call(Method::POST, &format!("/api/schedules/{schedule}/reports"), report)
     }
 
     /// Begins a session of the user whose credentials are in `log_in`, as JSON. So the user types the

@@ -92,16 +92,16 @@ mod tests {
         for endpoint in ENDPOINTS {
             assert!(has(endpoint.path), "{}", endpoint.path);
         }
-        assert!(!has("/api/v1/projects/home") && !has("/api/v1/devices/x/rules"));
+        assert!(!has("/api/v1/projects/home") && !has("/api/v1/projects/home/devices/x/rules"));
     }
 
     #[test]
     fn pieces_of_uploads_carry_files_and_their_creation_does_not() {
-        for path in ["/api/sync/upload/3f0c/chunk/7", "/api/v1/tus/3f0c", "/api/v1/projects/home/commits"] {
+        for path in ["/api/sync/upload/3f0c/chunk/7", "/api/tus/3f0c", "/api/v1/projects/home/commits"] {
             assert!(carries_files(path), "{path}");
         }
-        assert!(carries_files("/api/uploads/3f0c/chunks/7") && carries_files("/api/tus/3f0c"));
-        for path in ["/api/sync/upload/start", "/api/sync/upload/3f0c/progress", "/api/v1/tus", "/api/me"] {
+        assert!(carries_files("/api/uploads/3f0c/chunks/7"));
+        for path in ["/api/sync/upload/start", "/api/sync/upload/3f0c/progress", "/api/tus", "/api/me"] {
             assert!(!carries_files(path), "{path}");
         }
     }

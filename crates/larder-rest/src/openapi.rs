@@ -228,7 +228,7 @@ mod tests {
         };
         let of_file = statuses("/api/projects/{project}/files/{path}", "get");
         assert_eq!(of_file, ["200", "206", "303", "304", "default"]);
-        assert_eq!(statuses("/api/v1/tus/{id}", "head"), ["200", "default"]);
+        assert_eq!(statuses("/api/tus/{id}", "head"), ["200", "default"]);
     }
 
     #[test]

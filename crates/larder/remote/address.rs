@@ -119,8 +119,7 @@ impl RemoteAddress {
         Ok(data)
     }
 
-    /// Checks that the project exists, and returns its id. That of `home` is its name, and a server of the
-    /// first release has no other project.
+    /// Checks that the project exists, and returns its id. The id of `home` is its name.
     fn find_id(&self, server: &RegisteredServer) -> Result<Option<String>> {
         let origin = server.origin(&self.project, Arc::new(Unlimited))?;
         let found = origin

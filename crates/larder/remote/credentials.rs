@@ -100,7 +100,7 @@ impl RegisteredServer {
     pub fn change_password(&self, current: &str, code: Option<&str>, new: &NewPassword) -> Result<u64> {
         let connection = self.connection_with(&Credentials::Password(&self.user, current))?;
         let connection = with_code(connection, code);
-        let changed: ChangedPassword = connection.call(http::Method::PUT, "password", new)?;
+        let changed: ChangedPassword = connection.call(http::Method::PUT, "/api/me/password", new)?;
         Ok(changed.devices as u64)
     }
 

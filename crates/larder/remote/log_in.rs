@@ -109,7 +109,7 @@ fn make_device(connection: &ApiClient, name: &str, present: Option<&str>) -> Res
     let body = serde_json::to_vec(&new).expect("a string serializes to JSON");
     let mut fields = vec![(header::CONTENT_TYPE, "application/json")];
     fields.extend(present.map(|token| (HeaderName::from_static(REPLACES), token)));
-    connection.post("devices", &fields, body)
+    connection.post("/api/devices", &fields, body)
 }
 
 fn machine_name() -> String {

@@ -5,7 +5,7 @@ use crate::support::server::{PASSWORD, Place};
 use std::io::Write;
 use std::net::SocketAddr;
 
-const DEVICES: &str = "/api/v1/devices";
+const DEVICES: &str = "/api/devices";
 const NEW_DEVICE: &[u8] = br#"{"name":"laptop"}"#;
 
 fn status(client: &mut Client, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> u16 {

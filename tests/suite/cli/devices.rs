@@ -21,7 +21,7 @@ const PING: u8 = 0x89;
 /// Registers a device of `user`. Returns its id and a client with its token.
 fn device(server: &Server, user: &str, password: &str) -> (String, Client) {
     let mut client = Client::new(server.address(), user, password);
-    let made = client.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"laptop"}"#).json();
+    let made = client.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
     let text = |field: &str| made[field].as_str().expect("there is a text").to_owned();
     (text("id"), Client::bearer(server.address(), &text("token")))
 }
@@ -127,7 +127,7 @@ fn removing_a_device_removes_its_limits() {
     assert_eq!(limited(), 3);
     let (id, client) = &mut devices[0];
     assert_eq!(
-        client.send("DELETE", &format!("/api/v1/devices/{id}"), &[], b"").expect("the server answers").status,
+        client.send("DELETE", &format!("/api/devices/{id}"), &[], b"").expect("the server answers").status,
         204
     );
     assert_eq!(limited(), 2, "removed by the device");

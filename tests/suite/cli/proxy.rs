@@ -126,8 +126,8 @@ fn a_server_works_below_a_path_of_its_proxy() {
         assert!(login.starts_with("https://drive.example/drive/index.php/login/v2/flow/"), "{login}");
         let tus = [("Tus-Resumable", "1.0.0"), ("Upload-Length", "3"), ("Upload-Metadata", "filename Yw==")];
         for (folder, upload) in [
-            ("/api/v1/tus", "/drive/api/v1/tus/"),
-            ("/remote.php/dav/files/admin/home/", "https://drive.example/drive/api/v1/tus/"),
+            ("/api/tus", "/drive/api/tus/"),
+            ("/remote.php/dav/files/admin/home/", "https://drive.example/drive/api/tus/"),
         ] {
             let created = send("POST", folder, &tus);
             let location = created.header("location").expect("there is an address");

@@ -14,7 +14,7 @@ use larder_testkit::Random;
 /// Registers a device of `user`, and returns its client.
 fn device(server: &Server, user: &str, password: &str) -> HttpOrigin {
     let mut client = Client::new(server.address(), user, password);
-    let made = client.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"laptop"}"#).json();
+    let made = client.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
     origin(server, made["token"].as_str().expect("there is a token"))
 }
 

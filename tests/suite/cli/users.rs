@@ -60,7 +60,7 @@ fn users_can_be_managed_while_the_server_runs() {
 /// Registers a device of `user`, and returns a client with its token.
 fn device(server: &Server, user: &str, password: &str) -> Client {
     let mut client = Client::new(server.address(), user, password);
-    let made = client.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"laptop"}"#).json();
+    let made = client.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
     Client::bearer(server.address(), made["token"].as_str().expect("there is a token"))
 }
 
@@ -92,7 +92,7 @@ fn users_can_change_their_own_passwords() {
         || device.send("GET", "/api/v1/projects/home", &[], b"").expect("the server answers").status;
     let set = |password: &str, body: &str| {
         let mut client = Client::new(server.address(), "vic", password);
-        client.send("PUT", "/api/v1/password", &[JSON], body.as_bytes()).expect("the server answers")
+        client.send("PUT", "/api/me/password", &[JSON], body.as_bytes()).expect("the server answers")
     };
     assert_eq!(set(first, r#"{"password":"short"}"#).status, 400);
     let changed = set(first, r#"{"password":"my own password"}"#);
@@ -173,7 +173,7 @@ fn a_request_of_a_removed_user_changes_nothing() {
         ("LOCK /dav/home/", "application/xml", lock),
         ("PROPPATCH /dav/home/", "application/xml", update),
         ("MKCOL /dav/home/late", "application/xml", ""),
-        ("POST /api/v1/devices", "application/json", r#"{"name":"laptop"}"#),
+        ("POST /api/devices", "application/json", r#"{"name":"laptop"}"#),
     ];
     let begun = requests.map(|(line, media, body)| {
         let mut stream = http::connect(server.address()).expect("the client connects");

@@ -46,7 +46,7 @@ fn every_door_records_who_made_a_change() {
 
     let device = Place::new().mounted(LIMIT_S);
     device.log_in_as(server.address(), ["anna", &password]);
-    let named = anna.ok("GET", "/api/v1/devices", &[], b"").json()["items"][0]["name"].clone();
+    let named = anna.ok("GET", "/api/devices", &[], b"").json()["items"][0]["name"].clone();
     fs::create_dir(device.path("folder")).expect("the folder is created");
     fs::write(device.path("folder/synced"), "1").expect("the file is written");
     device.run(&["sync", text(&device.path("folder")), "home/folder"], LIMIT_S).ok();

@@ -117,7 +117,7 @@ impl World {
             ("POST /api/sync/upload/start", &[JSON], upload),
             ("PUT /dav/tools/mount", &[], "mine"),
             ("PUT /remote.php/dav/files/vic/tools/mount", &[], "mine"),
-            ("POST /api/v1/tus?project=tools", &tus, ""),
+            ("POST /api/tus?project=tools", &tus, ""),
         ] {
             let (method, path) = line.split_once(' ').expect("the line has a method and a path");
             let refused = viewer.send(method, path, headers, body.as_bytes()).expect("the server answers");

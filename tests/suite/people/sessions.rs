@@ -75,7 +75,7 @@ fn a_browser_logs_in_and_proves_that_changes_are_its_own() {
     ] {
         assert_eq!(send("POST /api/projects", headers, add).status, status, "{headers:?}");
     }
-    let stolen = send("PUT /api/v1/password", &[own], br#"{"password":"another one"}"#);
+    let stolen = send("PUT /api/me/password", &[own], br#"{"password":"another one"}"#);
     assert_eq!(stolen.status, 403, "it needs the old password");
     let out = send("POST /api/auth/logout", &[own], b"");
     assert_eq!((out.status, &cookie(&out)[..]), (204, "larder="));

@@ -290,9 +290,9 @@ fn each_door_refuses_at_once_what_exceeds_a_quota() {
     let upload = json!({ "project": "photos", "file_name": "new", "total_size": 1001 });
     assert_eq!(change(&mut owner, "POST", "/api/sync/upload/start", &upload), 507);
     let tus = [("Tus-Resumable", "1.0.0"), ("Upload-Length", "1001"), ("Upload-Metadata", "filename bmV3")];
-    let refused = owner.send("POST", "/api/v1/tus?project=photos", &tus, b"").expect("the server answers");
+    let refused = owner.send("POST", "/api/tus?project=photos", &tus, b"").expect("the server answers");
     assert_eq!(refused.status, 507, "{}", refused.text());
-    let laptop = owner.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"laptop"}"#).json();
+    let laptop = owner.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
     let mut laptop = Client::bearer(server.address(), laptop["token"].as_str().expect("there is a token"));
     let binary = [("Content-Type", "application/octet-stream")];
     for (growth, status) in [(1000, 200), (1001, 507)] {

@@ -62,8 +62,8 @@ fn an_app_password_reads_and_cannot_write() {
         ("GET", "/api/v1/projects/home", 200),
         ("POST", "/api/v1/projects/home/commits", 403),
         // A thief must not get further access with it, or lock the user out.
-        ("POST", "/api/v1/devices", 403),
-        ("PUT", "/api/v1/password", 403),
+        ("POST", "/api/devices", 403),
+        ("PUT", "/api/me/password", 403),
     ] {
         assert_eq!(status(&mut program, method, path), expected, "{method} {path}");
     }
@@ -180,7 +180,7 @@ fn the_audit_log_names_changes_as_the_guide_does() {
         place.run(arguments, 60).ok();
     }
     let mut ann = Client::new(server.address(), "ann", text(&added, "password"));
-    ann.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"laptop"}"#);
+    ann.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#);
     place.run(&["user", "password", "ann"], 60).ok();
     place.run(&["user", "remove", "ann"], 60).ok();
 

@@ -187,7 +187,7 @@ fn access_is_given_and_ended_alike_locally_and_remotely() {
     place.log_in(server.address());
     let mut owner = server.client();
     owner.ok("PUT", "/dav/home/letter", &[], b"dear");
-    let devices = [(); 2].map(|()| owner.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"old"}"#).json());
+    let devices = [(); 2].map(|()| owner.ok("POST", "/api/devices", &[JSON], br#"{"name":"old"}"#).json());
     let url = format!("http://{}", server.address());
     let here = |arguments: &[&str]| place.json(arguments, 60);
     let there =

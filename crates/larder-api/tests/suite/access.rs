@@ -37,10 +37,8 @@ enum Sent {
     Chunk,
 }
 
-/// The calls, as the protocol names them. Those below `/devices/ID` are about `home`, of which the viewer,
-/// the editor and the admin are members, but not the owner of the project. The last one changes the owner's
-/// password.
-const EXPECTED: [(&str, Sent, Row); 24] = [
+/// The calls, as the protocol names them. The last one changes the owner's password.
+const EXPECTED: [(&str, Sent, Row); 22] = [
     ("GET /projects/PROJECT", Sent::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", Sent::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID/entries", Sent::Nothing, READ),
@@ -72,21 +70,15 @@ const EXPECTED: [(&str, Sent, Row); 24] = [
         Sent::Json(r#"{"text":"","version":0}"#),
         [401, 200, 200, 200, 404, 404, 401, 401, 403, 403, 200],
     ),
-    ("GET /devices/ID/rules", Sent::Nothing, [401, 200, 200, 404, 200, 404, 401, 401, 404, 404, 404]),
+    ("GET /api/devices", Sent::Nothing, [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 200]),
     (
-        "PUT /devices/ID/rules",
-        Sent::Json(r#"{"text":"","version":0}"#),
-        [401, 200, 200, 404, 200, 404, 401, 401, 403, 403, 404],
-    ),
-    ("GET /devices", Sent::Nothing, [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 200]),
-    (
-        "POST /devices",
+        "POST /api/devices",
         Sent::Json(r#"{"name":"laptop"}"#),
         [401, 403, 403, 403, 403, 403, 401, 401, 403, 403, 201],
     ),
-    ("DELETE /devices/ID", Sent::Nothing, [401, 404, 404, 404, 404, 404, 401, 401, 403, 404, 404]),
+    ("DELETE /api/devices/ID", Sent::Nothing, [401, 404, 404, 404, 404, 404, 401, 401, 403, 404, 404]),
     (
-        "PUT /password",
+        "PUT /api/me/password",
         Sent::Json(r#"{"password":"another one"}"#),
         [401, 403, 403, 403, 403, 403, 401, 401, 403, 403, 200],
     ),
@@ -172,8 +164,8 @@ fn open(
     body: Vec<u8>,
 ) -> Response<Body> {
     let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-    let request =
-        Request::builder().method(method).uri(format!("/api/v1{path}")).header("Content-Type", media);
+    let uri = if path.starts_with("/api/") { path.to_owned() } else { format!("/api/v1{path}") };
+    let request = Request::builder().method(method).uri(uri).header("Content-Type", media);
     let request = request.body(Full::new(Bytes::from(body))).expect("the request is valid");
     world.runtime.block_on(world.api.handle(request, caller.cloned()))
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const ANN: &str = "Basic YW5uOnNlY3JldA==";
 const VIC: &str = "Basic dmljOnNlY3JldA==";
-const DEVICES: &str = "/api/v1/devices";
+const DEVICES: &str = "/api/devices";
 
 fn make(world: &World, authorization: &str, body: &str) -> Answer {
     let headers = [("Authorization", authorization), ("Content-Type", "application/json")];
@@ -74,7 +74,11 @@ fn a_device_has_access_until_it_is_removed() {
     assert_eq!(world.get(&bearer, "").status, 200, "a viewer may read");
     let shown = list(&world, &bearer);
     let made = "2026-01-01T00:00:00Z";
-    assert_eq!(shown, [json!({ "id": id, "name": "laptop", "user": "vic", "made": made, "current": true })]);
+    let expected = json!({
+        "id": id, "name": "laptop", "user": "vic", "made": made, "current": true,
+        "online": false, "last_seen_at": null, "state": null,
+    });
+    assert_eq!(shown, [expected]);
     assert_eq!(list(&world, VIC)[0]["current"], false);
     let removed = [(VIC, "current"), (&*bearer, "current"), (VIC, id)];
     assert_eq!(removed.map(|(by, id)| remove(&world, by, id).status), [404, 204, 404]);
@@ -214,7 +218,7 @@ fn a_password_change_reports_the_devices_that_remain() {
     let set = |password: &str, body: &str| {
         let authorization = format!("Basic {}", STANDARD.encode(format!("vic:{password}")));
         let headers = [("Authorization", &authorization[..]), ("Content-Type", "application/json")];
-        world.send("PUT", "/api/v1/password", &headers, body.as_bytes())
+        world.send("PUT", "/api/me/password", &headers, body.as_bytes())
     };
     world.device("vic");
     assert_eq!(set("secret", r#"{"password":"long enough"}"#).json(), json!({ "devices": 1 }));

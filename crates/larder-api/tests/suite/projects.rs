@@ -139,17 +139,18 @@ fn a_token_for_one_project_sees_and_changes_nothing_elsewhere() {
     let [other] = &devices[..] else { panic!("expected one device: {devices:?}") };
     let send = |method: &str, path: &str, body: &str| {
         let headers = [("Authorization", token.as_str()), ("Content-Type", "application/json")];
-        world.send(method, &format!("/api/v1/{path}"), &headers, body.as_bytes())
+        world.send(method, &format!("/api/{path}"), &headers, body.as_bytes())
     };
     let rules = json!({ "version": 0, "text": "exclude plans\n" }).to_string();
     send("DELETE", &format!("devices/{}", other.id), "").is_problem(403, "denied");
-    send("PUT", &format!("devices/{}/rules", other.id), &rules).is_problem(403, "denied");
-    send("GET", &format!("devices/{}/rules", other.id), "").is_problem(404, "not-found");
-    assert_eq!(send("GET", "projects/work", "").status, 200);
+    let rules_path = format!("v1/projects/home/devices/{}/rules", other.id);
+    send("PUT", &rules_path, &rules).is_problem(403, "denied");
+    send("GET", &rules_path, "").is_problem(404, "not-found");
+    assert_eq!(send("GET", "v1/projects/work", "").status, 200);
     let me = world.send("GET", "/api/me", &[("Authorization", &token)], b"").json();
     let space = [&me["used"], &me["quota"]];
     assert_eq!(space, [&Value::Null; 2], "they would say how large the other projects are");
-    for path in ["/api/tokens", "/api/v1/devices", "/api/sync/schedule/list"] {
+    for path in ["/api/tokens", "/api/devices", "/api/sync/schedule/list"] {
         // They name other projects, and where else their user has logged in.
         world.send("GET", path, &[("Authorization", &token)], b"").is_problem(403, "denied");
     }
@@ -174,8 +175,6 @@ fn each_project_has_its_own_roles_and_rules() {
     assert_eq!(send("PUT", "work/devices/current/rules", &rules).json()["version"], 1);
     assert_eq!(send("GET", "work/devices/current/rules", "").json()["version"], 1);
     assert_eq!(send("GET", "home/devices/current/rules", "").json()["version"], 0);
-    let of_home = world.send("GET", "/api/v1/devices/current/rules", &[("Authorization", &device)], b"");
-    assert_eq!(of_home.json()["version"], 0);
 
     assert_eq!(manage("DELETE", "members/vic", b""), 204);
     send("GET", "work", "").is_problem(404, "not-found");

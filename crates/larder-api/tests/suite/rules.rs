@@ -11,7 +11,7 @@ const ANN: &str = "Basic YW5uOnNlY3JldA==";
 const ED: &str = "Basic ZWQ6c2VjcmV0";
 
 fn path(id: &str) -> String {
-    format!("/api/v1/devices/{id}/rules")
+    format!("/api/v1/projects/home/devices/{id}/rules")
 }
 
 fn read(world: &World, authorization: &str, id: &str) -> Answer {

@@ -199,8 +199,8 @@ fn a_damaged_attribute_is_named_and_hides_no_other() {
 fn wrong_methods_are_answered_with_the_allowed_ones() {
     let world = World::new();
     for (method, path, allow) in [
-        ("PUT", "/api/v1/devices", "GET, POST"),
-        ("GET", "/api/v1/devices/1", "DELETE"),
+        ("PUT", "/api/devices", "GET, POST"),
+        ("PUT", "/api/devices/1", "GET, DELETE"),
         ("POST", "/api/v1/projects/home", "GET, HEAD"),
         ("GET", "/api/v1/projects/home/nodes/1/chunks", "POST"),
         ("HEAD", "/api/v1/projects/home/news", "GET"),

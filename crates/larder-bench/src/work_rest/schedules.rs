@@ -54,7 +54,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 fn scheduled(server: &Server, admin: &mut Http, name: &str) -> io::Result<String> {
     let login = add_member(admin, name)?;
     let mut user = Http::connect_with(server, Some(&login))?;
-    let made = user.post_json("/api/v1/devices", "{\"name\":\"bench\"}")?;
+    let made = user.post_json("/api/devices", "{\"name\":\"bench\"}")?;
     let device = format!("Bearer {}", field(&made, "token")?);
     let mut http = Http::connect_with(server, Some(&device))?;
     (0..PER_USER).try_for_each(|_| http.post_json("/api/sync/schedule/create", NEW).map(drop))?;
@@ -65,7 +65,7 @@ fn scheduled(server: &Server, admin: &mut Http, name: &str) -> io::Result<String
 fn claim(server: &Server, device: &str) -> io::Result<f64> {
     let mut http = Http::connect_with(server, Some(device))?;
     let asked = Instant::now();
-    let claimed = http.post_json("/api/sync/schedule/claim", "")?;
+    let claimed = http.post_json("/api/devices/current/runs", "")?;
     let took_ms = asked.elapsed().as_secs_f64() * 1000.0;
     // A device without a run gets `{"run":null,…}`.
     field(&claimed, "lease").map(|_| took_ms)

@@ -8,7 +8,7 @@ use http::{HeaderValue, Method, Request, Uri, header};
 use larder_core::percent;
 
 /// The path at which the REST API creates uploads.
-const CREATION: &str = "/api/v1/tus";
+const CREATION: &str = "/api/tus";
 
 /// Returns the address at which the REST API creates the upload that `request` asks for, or `None` for
 /// another request.
@@ -52,17 +52,16 @@ mod tests {
             super::creation(&request, &files).map(|uri| uri.to_string())
         };
         let below = |rest: &str| creation(&format!("/remote.php/dav/files/anna/{rest}"));
-        assert_eq!(below("home").as_deref(), Some("/api/v1/tus?project=home&path="));
+        assert_eq!(below("home").as_deref(), Some("/api/tus?project=home&path="));
         let other = below("a%20b/c&d/%C3%BC/");
-        assert_eq!(other.as_deref(), Some("/api/v1/tus?project=a%20b&path=c%26d/%C3%BC"));
+        assert_eq!(other.as_deref(), Some("/api/tus?project=a%20b&path=c%26d/%C3%BC"));
         assert_eq!(below(""), None, "no project is named");
         assert_eq!(creation("/remote.php/dav/trashbin/anna/trash"), None, "nothing is added to the history");
     }
 
     #[test]
     fn only_paths_are_completed() {
-        for (location, whole) in [("/api/v1/tus/x", "http://h/api/v1/tus/x"), ("https://a/b", "https://a/b")]
-        {
+        for (location, whole) in [("/api/tus/x", "http://h/api/tus/x"), ("https://a/b", "https://a/b")] {
             let response = Response::builder().header("Location", location).body(Default::default());
             let response = with_address_below(response.expect("the response is valid"), "http://h");
             assert_eq!(response.headers()[header::LOCATION], whole);

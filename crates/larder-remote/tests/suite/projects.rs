@@ -28,8 +28,7 @@ fn path_of_rules(project: &str, device: Option<&str>) -> String {
 
 #[test]
 fn rules_belong_to_a_device_in_a_project() {
-    // Servers of the first release know only this path.
-    assert_eq!(path_of_rules("home", None), "/api/v1/devices/current/rules");
+    assert_eq!(path_of_rules("home", None), "/api/v1/projects/home/devices/current/rules");
     assert_eq!(path_of_rules("work", Some("ab12")), "/api/v1/projects/work/devices/ab12/rules");
     let path = "/api/v1/projects/%c3%bcber%20uns/devices/current/rules";
     assert_eq!(path_of_rules("über uns", None), path);

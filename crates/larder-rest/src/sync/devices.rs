@@ -39,7 +39,7 @@ pub(crate) struct Device {
     #[schema(format = DateTime)]
     last_seen_at: Option<String>,
     /// What it has reported. Each request asks it for a new report, which later answers have. It is null
-    /// before the first one, while the device is offline, for those of earlier releases, and for other users.
+    /// before the first one, while the device is offline, and for other users.
     state: Option<DeviceState>,
 }
 

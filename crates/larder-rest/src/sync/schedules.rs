@@ -58,11 +58,6 @@ pub(crate) fn update(call: &ApiCall) -> Outcome {
     switch(call, enabled)
 }
 
-/// Lets a schedule run again.
-pub(crate) fn enable(call: &ApiCall) -> Outcome {
-    switch(call, true)
-}
-
 /// Stops a schedule, and cancels its run.
 pub(crate) fn disable(call: &ApiCall) -> Outcome {
     switch(call, false)

@@ -164,9 +164,7 @@ const OTHERS: &[Endpoint] = &[
     Endpoint::new("DELETE", "/api/tokens/{id}", TokenEnd, tokens::remove)
         .about("Removes a device or an app password, which can then no longer log in."),
     SET_PASSWORD,
-    SET_PASSWORD.formerly_at("/api/v1/password"),
     AUDIT,
-    AUDIT.formerly_at("/api/v1/audit"),
     Endpoint::new("GET", "/api/projects", User, projects::list)
         .about("Lists the caller's projects, or all projects for an admin.")
         .query(&[("deleted", Flag, "`true` for those that can be restored.")])

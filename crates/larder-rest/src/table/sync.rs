@@ -1,5 +1,4 @@
-//! The endpoints about devices, uploads and schedules: a part of `table`. Devices and commands call the
-//! earlier addresses, which servers of all releases have.
+//! The endpoints about devices, uploads and schedules: a part of `table`.
 
 use crate::access::Access::{Open, Present, TokenEnd, User, Writer};
 use crate::endpoint::Endpoint;
@@ -153,24 +152,12 @@ pub(super) const OF_SYNC: &[Endpoint] = &[
     RUN_SCHEDULE,
     CLAIM_RUN,
     REPORT_RUN,
-    // The earlier addresses.
-    Endpoint::new("GET", "/api/v1/devices", User, people::devices::list)
-        .about("Lists the caller's devices, or those of all users for an admin.")
-        .lists::<people::devices::DeviceEntry>()
-        .deprecated(),
-    ADD_DEVICE.formerly_at("/api/v1/devices"),
-    REMOVE_DEVICE.formerly_at("/api/v1/devices/{id}"),
-    LIST_UPLOADS.formerly_at("/api/sync/upload"),
+    // Alternative URLs, which third-party programs use.
     START_UPLOAD.formerly_at("/api/sync/upload/start"),
     STORE_CHUNK.formerly_at("/api/sync/upload/{id}/chunk/{number}"),
     SHOW_UPLOAD.formerly_at("/api/sync/upload/{id}/progress"),
     RESUME_UPLOAD.formerly_by("POST").formerly_at("/api/sync/upload/{id}/resume"),
     END_UPLOAD.formerly_at("/api/sync/upload/{id}"),
-    DESCRIBE_TUS.formerly_at("/api/v1/tus"),
-    CREATE_BY_TUS.formerly_at("/api/v1/tus"),
-    SHOW_BY_TUS.formerly_at("/api/v1/tus/{id}"),
-    APPEND_BY_TUS.formerly_at("/api/v1/tus/{id}"),
-    END_BY_TUS.formerly_at("/api/v1/tus/{id}"),
     Endpoint::new("GET", "/api/sync/bandwidth/limit", User, bandwidth::show)
         .about("Returns how fast all devices of the caller together may be.")
         .returns::<bandwidth::BandwidthLimits>(200)
@@ -197,12 +184,5 @@ pub(super) const OF_SYNC: &[Endpoint] = &[
         .about("Stops a schedule until it is enabled again, and cancels its run.")
         .returns::<messages::ScheduleEntry>(200)
         .deprecated(),
-    Endpoint::new("POST", "/api/sync/schedule/{id}/enable", User, schedules::enable)
-        .about("Lets a schedule run again.")
-        .returns::<messages::ScheduleEntry>(200)
-        .deprecated(),
     RUN_SCHEDULE.formerly_at("/api/sync/schedule/{id}/run"),
-    REMOVE_SCHEDULE.formerly_at("/api/sync/schedule/{id}"),
-    CLAIM_RUN.formerly_at("/api/sync/schedule/claim"),
-    REPORT_RUN.formerly_at("/api/sync/schedule/{id}/report"),
 ];

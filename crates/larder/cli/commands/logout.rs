@@ -70,5 +70,5 @@ fn folders_in_use(context: &CliContext, url: &str) -> Result<Vec<PathBuf>> {
 
 /// Removes this machine from the devices of the server.
 fn remove_device(server: &RegisteredServer) -> Result<()> {
-    server.connection()?.json::<Value>(Method::DELETE, "devices/current", Vec::new()).map(drop)
+    server.connection()?.json::<Value>(Method::DELETE, "/api/devices/current", Vec::new()).map(drop)
 }

@@ -53,7 +53,7 @@ impl AuditArgs {
             [("actor", user), ("project", project), ("since", since.map(rfc3339)), ("cursor", after)];
         let given = filters.into_iter().filter_map(|(name, value)| Some((name, value?)));
         let query: String = given.map(|(name, value)| format!("&{name}={}", encoded(&value))).collect();
-        let page = server.ask("GET", &format!("/api/v1/audit?limit={limit}{query}"), None)?;
+        let page = server.ask("GET", &format!("/api/audit?limit={limit}{query}"), None)?;
         let ListPage { items: mut events, next_cursor } =
             client::decoded::<ListPage<Described<Event>>>(&page)?;
         add_project_names(&server, &mut events)?;

@@ -54,10 +54,10 @@ impl UnfinishedUploads {
     /// Lists them, or ends one.
     pub(super) fn run(&self, context: &CliContext, server: &TeamServer) -> Result<ExitCode> {
         if let Some(id) = &self.cancel {
-            server.ask("DELETE", &format!("/api/sync/upload/{}", encoded(id)), None)?;
+            server.ask("DELETE", &format!("/api/uploads/{}", encoded(id)), None)?;
             context.print(&format!("Cancelled {id}"), &json!({ "cancelled": id }));
         } else {
-            context.show_entries(&Value::Array(server.list("/api/sync/upload")?), listed)?;
+            context.show_entries(&Value::Array(server.list("/api/uploads")?), listed)?;
         }
         Ok(ExitCode::SUCCESS)
     }

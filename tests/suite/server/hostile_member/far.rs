@@ -50,7 +50,7 @@ fn rules_are_matched_once_for_each_name_of_a_deep_path() {
     let (mut device, _) = target.device(&mut target.viewer());
     let body =
         serde_json::json!({ "text": "exclude **/*aaaaaaaab*\n".repeat(RULES), "version": 0 }).to_string();
-    device.ok("PUT", "/api/v1/devices/current/rules", &[JSON], body.as_bytes());
+    device.ok("PUT", "/api/v1/projects/home/devices/current/rules", &[JSON], body.as_bytes());
     for (method, depth, status) in [("PROPFIND", "0", 207), ("OPTIONS", "0", 200), ("PROPFIND", "1", 207)] {
         assert_eq!(ask(&mut device, method, &deep, &[("Depth", depth)]).0, status, "{method}");
     }

@@ -27,7 +27,7 @@ fn rules_of_a_viewers_device_do_not_delay_others() {
     let (mut device, _) = target.device(&mut target.viewer());
     let near = format!("exclude **/*{}b\n", "a".repeat(40));
     let update = serde_json::json!({ "text": near.repeat(RULES), "version": 0 }).to_string();
-    device.ok("PUT", "/api/v1/devices/current/rules", &[JSON], update.as_bytes());
+    device.ok("PUT", "/api/v1/projects/home/devices/current/rules", &[JSON], update.as_bytes());
     let mut listing = || {
         let started = Instant::now();
         let listed = device.ok("PROPFIND", "/dav/home/big/", &[("Depth", "1")], b"").text();

@@ -75,7 +75,7 @@ impl Target {
     /// Registers a device of `user`, a client with a password. Returns a client with the token of the device,
     /// and its id.
     pub fn device(&self, user: &mut Client) -> (Client, String) {
-        let made = user.ok("POST", "/api/v1/devices", &[JSON], br#"{"name":"laptop"}"#).json();
+        let made = user.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
         let text = |field: &str| made[field].as_str().expect("there is a text").to_owned();
         (Client::bearer(self.server.address(), &text("token")), text("id"))
     }

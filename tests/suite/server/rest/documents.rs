@@ -49,7 +49,7 @@ const SELECTION: &[u8] = br#"{
 /// Returns a client with the token of a new device.
 fn device(server: &Server, name: &str) -> Client {
     let new = json!({ "name": name }).to_string();
-    let made = server.client().ok("POST", "/api/v1/devices", &[JSON], new.as_bytes()).json();
+    let made = server.client().ok("POST", "/api/devices", &[JSON], new.as_bytes()).json();
     Client::bearer(server.address(), made["token"].as_str().expect("there is a token"))
 }
 

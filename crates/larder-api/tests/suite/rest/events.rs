@@ -141,12 +141,12 @@ fn each_way_to_upload_a_file_reports_its_end_once() {
     let bytes = ("Content-Type", "application/offset+octet-stream");
     let part = || {
         let headers = [version, bytes, ("Upload-Concat", "partial"), ("Upload-Length", "3")];
-        let made = send_bytes(&world, Ok(&ann), "POST /api/v1/tus", &headers, "abc");
+        let made = send_bytes(&world, Ok(&ann), "POST /api/tus", &headers, "abc");
         made.header("location").expect("there is an address").to_owned()
     };
     let parts = format!("final;{} {}", part(), part());
     let headers = [version, ("Upload-Concat", parts.as_str()), ("Upload-Metadata", "filename Yw==")];
-    assert_eq!(send_bytes(&world, Ok(&ann), "POST /api/v1/tus", &headers, "").status, 201);
+    assert_eq!(send_bytes(&world, Ok(&ann), "POST /api/tus", &headers, "").status, 201);
     assert_eq!(types(&start), ["file_added", "upload_completed"]);
 }
 

@@ -17,7 +17,7 @@ const DIGEST: &str = "content-type:application/octet-stream\ncontent-digest:sha-
 const FORM: &str = "content-type:multipart/form-data; charset=utf-8; boundary=\"x1\"";
 const TUS: &str = "tus-resumable:1.0.0\nupload-length:5\nupload-metadata:filename YS5iaW4=,mtime MTcwMC41,x\n\
                    upload-checksum:sha1 AA==\ncontent-type:application/offset+octet-stream";
-const JOINED: &str = "tus-resumable:1.0.0\nupload-concat:final;/api/v1/tus/aa https://host/api/v1/tus/bb\n\
+const JOINED: &str = "tus-resumable:1.0.0\nupload-concat:final;/api/tus/aa https://host/api/tus/bb\n\
                       upload-metadata:filename YS5iaW4=";
 
 const PARTS: &str = "--x1\r\nContent-Disposition: form-data; name=\"chunk_file\"; filename=\"a;\\\"\"\r\n\r\n\
@@ -62,15 +62,15 @@ fn changed_requests_cause_no_internal_error() {
         ["GET /api/projects/home/files-paginated?path=a%20b&sort=size&order=desc&limit=5&cursor=AA", "", ""],
         ["GET /api/projects/home/files/a%20b/%C3%A4?meta", "", ""],
         ["GET /api/projects/home/search?q=%C3%84%20b&limit=5", "", ""],
-        ["GET /api/v1/audit?since=2026-01-01T00:00:00.5Z&actor=ann&limit=7", "", ""],
+        ["GET /api/audit?since=2026-01-01T00:00:00.5Z&actor=ann&limit=7", "", ""],
         ["POST /api/projects/home/files/update", JSON, DELTAS],
         ["PATCH /api/devices/current/rules", JSON, r#"{"path":"a/b*","placement":"pinned"}"#],
         ["PUT /api/me/limits", JSON, r#"{"windows":[{"window":"fri-mon 22:00-06:30","up":2048}]}"#],
         ["POST /api/sync/selective/configure", JSON, FOLDERS],
         [chunk, FORM, PARTS],
         [chunk, DIGEST, "12345"],
-        ["POST /api/v1/tus?project=home&path=a", TUS, "12345"],
-        ["POST /api/v1/tus", JOINED, ""],
+        ["POST /api/tus?project=home&path=a", TUS, "12345"],
+        ["POST /api/tus", JOINED, ""],
     ];
     let of_device = [
         ["GET /api/v1/projects/home/nodes/1/entries?after=50%2525%20of&limit=10", "", ""],
@@ -78,7 +78,7 @@ fn changed_requests_cause_no_internal_error() {
         ["GET /api/v1/projects/home/changes?after=0011223344556677&limit=10", "", ""],
         ["POST /api/v1/projects/home/commits", JSON, ENTRIES],
         ["POST /api/v1/projects/home/chunks", BYTES, "\u{6}\0\0\0fresh\n"],
-        ["PUT /api/v1/devices/current/rules", JSON, RULES],
+        ["PUT /api/v1/projects/home/devices/current/rules", JSON, RULES],
     ];
     let of_user = of_user.map(|parts| (&ann, parts));
     let seeds = [&of_user[..], &of_device.map(|parts| (&device, parts))].concat();

@@ -65,7 +65,11 @@ fn id_of(schedule: &Value) -> &str {
 
 /// Returns the request line that lets `what` happen to a schedule.
 fn line(schedule: &Value, what: &str) -> String {
-    format!("POST /api/sync/schedule/{}/{what}", id_of(schedule))
+    let id = id_of(schedule);
+    match what {
+        "disable" => format!("POST /api/sync/schedule/{id}/disable"),
+        _ => format!("POST /api/schedules/{id}/{what}s"),
+    }
 }
 
 #[test]
@@ -94,7 +98,7 @@ fn a_device_gets_each_run_and_reports_it() {
     report(&run, json!({})).is_problem(404, "not-found");
     send(&world, Ok(&ed), &line("run"), &[], &Value::Null).is_problem(409, "denied");
 
-    ok(&world, &ed, &line("enable"), Value::Null);
+    ok(&world, &ed, &format!("PATCH /api/schedules/{}", id_of(&made)), json!({ "enabled": true }));
     ok(&world, &ed, &line("run"), Value::Null);
     let run = ok(&world, &laptop, CLAIM, Value::Null)["run"].clone();
     assert_eq!(report(&run, json!({ "done": true, "counts": { "uploaded": 3 } })).status, 204);
@@ -102,7 +106,7 @@ fn a_device_gets_each_run_and_reports_it() {
     let result = json!({ "success": true, "counts": { "uploaded": 3 }, "error": null });
     assert_eq!((&listed["last_result"], &listed["running"]), (&result, &json!(false)));
     let ann = caller(&world, "ann");
-    let events = ok(&world, &ann, "GET /api/v1/audit?actor=ed", Value::Null)["items"].clone();
+    let events = ok(&world, &ann, "GET /api/audit?actor=ed", Value::Null)["items"].clone();
     let is_run = |event: &&Value| event["event"] == "schedule-run";
     let run = events.as_array().expect("there is a list").iter().find(is_run).expect("the run is recorded");
     assert_eq!(run["result"], result);

@@ -92,7 +92,7 @@ fn a_stolen_session_cannot_lock_its_user_out() {
         ("POST /api/auth/login", 403),
         ("POST /api/auth/totp", 403),
         ("DELETE /api/auth/totp", 403),
-        ("PUT /api/v1/password", 403),
+        ("PUT /api/me/password", 403),
         ("PATCH /api/users/ann", 403),
     ] {
         let body = json!({ "password": "a thief's choice" });

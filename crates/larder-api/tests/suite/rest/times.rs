@@ -76,7 +76,7 @@ fn fill(world: &World, ann: &Caller) -> [(&'static str, String); 9] {
     };
     world.team.logins().link_identity(ann, &identity).expect("it is linked");
     post("tokens", json!({ "name": "x", "scopes": "read", "expires": "2026-06-01T02:00:00+02:00" }));
-    let device = post("v1/devices", json!({ "name": "laptop" }));
+    let device = post("devices", json!({ "name": "laptop" }));
     let laptop = world
         .team
         .callers()

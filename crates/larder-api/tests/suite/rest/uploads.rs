@@ -316,7 +316,7 @@ fn unfinished_uploads_are_listed_for_their_user() {
         assert_eq!(answer.status, 200, "{}", answer.text());
     };
     send(1, &file[CHUNK..]);
-    let list = |by: &Caller| ok(&world, by, "GET /api/sync/upload", Value::Null)["items"].clone();
+    let list = |by: &Caller| ok(&world, by, "GET /api/uploads", Value::Null)["items"].clone();
     let listed = list(&ed);
     let expected = json!([{
         "id": started["upload_id"],

@@ -28,8 +28,6 @@ use request::{Checksum, Creation, UPLOAD_CONCAT, UPLOAD_LENGTH, UPLOAD_METADATA,
 use std::sync::Arc;
 use tracing::Instrument;
 
-/// The address at which uploads are created, and the earlier one.
-const ADDRESSES: [&str; 2] = ["/api/tus", "/api/v1/tus"];
 const TUS_RESUMABLE: &str = "tus-resumable";
 const TUS_VERSION: &str = "tus-version";
 const VERSION: &str = "1.0.0";
@@ -105,7 +103,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
     if !parts.is_empty() {
         let id = start(&lane, &call, new, parts).await?;
         let joined = run(&lane, &call, move |team, by| team.uploads().finish(by, &id));
-        return Ok(located(&call, &joined.await?));
+        return Ok(located(&joined.await?));
     }
     let body = if body.is_end_stream() {
         None
@@ -133,7 +131,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         // it expires.
         let _ = run(&lane, &call, move |team, by| team.uploads().cancel(by, &id)).await;
     }
-    Ok(located(&call, &stored?))
+    Ok(located(&stored?))
 }
 
 /// Starts an upload, which consists of `parts` if there are some, and returns its id. A repeated request gets
@@ -198,7 +196,7 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
     if upload.is_part {
         headers.insert(UPLOAD_CONCAT, HeaderValue::from_static("partial"));
     } else if !upload.parts.is_empty() {
-        let parts: Vec<String> = upload.parts.iter().map(|id| address(&call, id)).collect();
+        let parts: Vec<String> = upload.parts.iter().map(|id| address(id)).collect();
         headers.insert(UPLOAD_CONCAT, value(&format!("final;{}", parts.join(" "))));
     }
     Ok(response)
@@ -319,16 +317,15 @@ fn check_version(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// Returns the answer to a creation.
-fn located(call: &ApiCall, status: &UploadStatus) -> Response<Body> {
+fn located(status: &UploadStatus) -> Response<Body> {
     let mut response = with_offset(StatusCode::CREATED, status);
-    response.headers_mut().insert(header::LOCATION, value(&address(call, &status.upload.id())));
+    response.headers_mut().insert(header::LOCATION, value(&address(&status.upload.id())));
     response
 }
 
-/// Returns the address of an upload, below the one that the client uses.
-fn address(call: &ApiCall, id: &str) -> String {
-    let [present, earlier] = ADDRESSES;
-    format!("{}/{id}", if call.uri.path().starts_with(earlier) { earlier } else { present })
+/// Returns the URL path of an upload.
+fn address(id: &str) -> String {
+    format!("/api/tus/{id}")
 }
 
 fn with_offset(code: StatusCode, status: &UploadStatus) -> Response<Body> {

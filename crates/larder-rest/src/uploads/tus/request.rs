@@ -176,7 +176,7 @@ mod tests {
         for (name, value) in all {
             headers.insert(*name, HeaderValue::from_static(value));
         }
-        let uri: http::Uri = format!("/api/v1/tus?{query}").parse().expect("the URL is valid");
+        let uri: http::Uri = format!("/api/tus?{query}").parse().expect("the URL is valid");
         let query = Query::from_uri(&uri).expect("the query is short");
         Creation::from_request(&headers, &query).map_err(|failure| failure.into_response().status().as_u16())
     }
@@ -204,7 +204,7 @@ mod tests {
         let part = creation(&[("upload-length", "5"), ("upload-concat", "partial")], "project=other");
         let new = part.expect("a part needs no name").new;
         assert!(new.is_part && new.path.is_empty() && new.project == "other");
-        let urls = "final;/api/v1/tus/aa https://host/api/v1/tus/bb";
+        let urls = "final;/api/tus/aa https://host/api/tus/bb";
         let whole = creation(&[("upload-concat", urls), ("upload-metadata", "filename w6QudHh0")], "");
         assert_eq!(whole.expect("the upload is valid").parts, ["aa", "bb"]);
     }
@@ -232,9 +232,9 @@ mod tests {
 
     #[test]
     fn no_header_of_an_upload_panics() {
-        let uri = http::Uri::from_static("/api/v1/tus?path=a%20b");
+        let uri = http::Uri::from_static("/api/tus?path=a%20b");
         let metadata = "filename w6QudHh0,project cGhvdG9z, mtime MTcwMDAwMDAwMC41,x";
-        fuzz(&[metadata, "final;/api/v1/tus/aa https://h/bb", "partial", "sha1 AA==", "5"], |value| {
+        fuzz(&[metadata, "final;/api/tus/aa https://h/bb", "partial", "sha1 AA==", "5"], |value| {
             let Ok(value) = HeaderValue::from_bytes(value) else { return };
             for name in [UPLOAD_METADATA, UPLOAD_CONCAT, UPLOAD_LENGTH, UPLOAD_CHECKSUM] {
                 let mut headers = HeaderMap::new();

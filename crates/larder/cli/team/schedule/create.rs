@@ -105,7 +105,7 @@ impl CreateArgs {
             new.sync_deletions = Some(!self.keep_deleted);
             new.resolve_conflicts = self.resolve.map(resolution);
         }
-        let created = server.ask("POST", &format!("{PATH}/create"), Some(json!(new)))?;
+        let created = server.ask("POST", PATH, Some(json!(new)))?;
         if !self.is_task() {
             let made: ScheduleEntry = decoded(&created)?;
             login(server)?.folders()?.set_allowed(&made, true)?;

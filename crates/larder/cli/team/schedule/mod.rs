@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use std::process::ExitCode;
 
 /// The path of all calls.
-const PATH: &str = "/api/sync/schedule";
+const PATH: &str = "/api/schedules";
 /// How much of what a run did is listed.
 const AMOUNTS_SHOWN: usize = 3;
 
@@ -144,7 +144,7 @@ impl ScheduleArgs {
 
 /// Returns the path of a list.
 fn list_of(of_server: bool) -> String {
-    if of_server { format!("{PATH}/list?server=true") } else { format!("{PATH}/list") }
+    if of_server { format!("{PATH}?server=true") } else { PATH.to_owned() }
 }
 
 /// Adds the names of the devices to schedules of folders, which have their ids.
@@ -163,7 +163,12 @@ fn name_devices(server: &TeamServer, schedules: &mut [Described<ScheduleEntry>])
 
 /// Enables, disables or starts a schedule, and prints what happens next.
 fn change(context: &CliContext, server: &TeamServer, id: &str, what: &str) -> Result<()> {
-    let changed = server.ask("POST", &format!("{PATH}/{}/{what}", encoded(id)), None)?;
+    let path = format!("{PATH}/{}", encoded(id));
+    let changed = if what == "run" {
+        server.ask("POST", &format!("{path}/runs"), None)?
+    } else {
+        server.ask("PATCH", &path, Some(json!({ "enabled": what == "enable" })))?
+    };
     context.show_entry(&changed, |schedule: ScheduleEntry| match what {
         "run" if schedule.task.is_some() => format!("{id} runs soon\n"),
         "run" => format!("{id} runs soon, if its device runs `larder admin schedule serve`\n"),
