@@ -22,6 +22,7 @@ mod audit;
 mod cache;
 mod callers;
 mod drives;
+mod format;
 mod holders;
 mod idempotency;
 mod invites;
@@ -37,7 +38,6 @@ mod shares;
 mod sweeps;
 mod tokens;
 mod transfers;
-mod upgrade;
 mod uploads;
 
 pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, permit};
@@ -133,6 +133,7 @@ impl ServiceParts {
     fn new(parts: TeamParts, audit_ns: i64) -> Result<Self> {
         let catalog = parts.store.catalog(ProjectNumber::HOME, parts.clock.now())?;
         let records = Records::new(catalog, &parts, audit_ns);
+        format::initialize(&records)?;
         let seal_key = SealKey::new(&parts, &records);
         let callers = Callers::new(&parts, &records);
         let holders = Holders::new(&parts, &records);
@@ -143,8 +144,8 @@ impl ServiceParts {
     }
 }
 
-/// The people of a server. It hands out the services, and does what concerns all of them: sweeps, upgrades
-/// and the removal of users.
+/// The people of a server. It hands out the services, and does what concerns all of them: sweeps and the
+/// removal of users.
 pub struct Team {
     records: Records,
     store: Arc<dyn ProjectStore>,
@@ -173,13 +174,11 @@ pub struct Team {
 }
 
 impl Team {
-    /// Opens the team of a server. Migrates the records of earlier releases, and finishes interrupted
-    /// removals of users. A server then calls [`Team::sweep`] from time to time.
-    ///
-    /// The first record raises the format version of the log, so that earlier releases refuse to open it.
+    /// Opens the team of a server, and finishes interrupted removals of users. A server then calls
+    /// [`Team::sweep`] from time to time.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; errors of the store.
+    /// `Unsupported` for records in an old format; `Corrupt` for damaged data; errors of the store.
     pub fn open(parts: TeamParts, settings: TeamSettings) -> Result<Arc<Self>> {
         let store = parts.store.clone();
         let parts = ServiceParts::new(parts, settings.audit_ns)?;
@@ -221,7 +220,6 @@ impl Team {
             invites,
             logins,
         });
-        team.upgrade()?;
         team.drives.renew_settings(ProjectNumber::HOME)?;
         team.holders.find_held(ProjectNumber::HOME, &team.home)?;
         if let Err(error) = team.end_leaving_accounts() {

@@ -350,7 +350,7 @@ impl Tokens {
 }
 
 /// Returns the name of the guard that counts the tokens of `user`.
-pub(crate) fn guard_of(user: &str) -> String {
+fn guard_of(user: &str) -> String {
     format!("tokens/{user}")
 }
 
@@ -366,7 +366,7 @@ fn forget(changes: &mut RecordChanges, token: &Token) {
 }
 
 /// Removes the rules and the range of ids of a device.
-pub(crate) fn forget_settings(changes: &mut RecordChanges, device: &str) {
+fn forget_settings(changes: &mut RecordChanges, device: &str) {
     changes.forget_raw(RawTable::Rules, device.as_bytes().to_vec());
     changes.forget_raw(RawTable::Settings, settings::range_of(device));
 }

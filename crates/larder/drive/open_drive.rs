@@ -159,8 +159,7 @@ impl OpenDrive {
         made.map(|made| format!("{:x}", made.as_nanos())).unwrap_or_default()
     }
 
-    /// Returns the people of this server. The first call converts the records of an earlier release. After
-    /// that, the earlier release cannot open the data directory any more.
+    /// Returns the people of this server.
     ///
     /// # Errors
     /// `Unsupported` for a drive that mirrors a server; errors of the store.

@@ -1,6 +1,6 @@
 //! Tests app passwords and the audit log, and that users and devices of earlier versions keep their access.
 
-use crate::server::old_data::{PACKED, unpack};
+use crate::server::old_data::unpack;
 use crate::support::clock::Machine;
 use crate::support::http::{Client, JSON};
 use crate::support::server::{PASSWORD, Place, Server};
@@ -229,35 +229,32 @@ fn the_audit_log_names_changes_as_the_guide_does() {
 
 #[test]
 fn old_users_and_devices_keep_their_access() {
-    for name in PACKED {
-        let place = unpack(Place::new(), name, "plain");
-        let login = place.path("device-home/.config/larder/servers/http-127.0.0.1_3A49180.json");
-        let login: Value =
-            serde_json::from_slice(&fs::read(login).expect("it is read")).expect("the login is valid JSON");
-        let token = text(&login, "token");
-        // The first archive has no further users.
-        let others = fs::read_to_string(place.path("people")).unwrap_or_default();
-        let people = format!("owner admin {PASSWORD}\nowner admin {token}\n{others}");
-        for start in ["the first", "the second"] {
-            let server = place.start();
-            for line in people.lines() {
-                let [role, user, secret] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
-                    panic!("expected a role, a user and a secret: {line}");
-                };
-                let mut client = Client::new(server.address(), user, secret);
-                let read = client.ok("GET", "/dav/home/versions.txt", &[], b"").text();
-                assert_eq!(read, "three\n", "{line} after {start} start");
-                let written = status(&mut client, "PUT", "/dav/home/new.txt");
-                let is_right = if role == "viewer" { written == 403 } else { [201, 204].contains(&written) };
-                assert!(is_right, "{line} after {start} start: {written}");
-            }
-            let mut device = Client::bearer(server.address(), token);
-            device.ok("GET", "/api/v1/projects/home", &[], b"");
-            let devices = place.json(&["access", "list"], 60);
-            let is_there = |device: &Value| device["name"] == login["device"] && device["user"] == "admin";
-            assert!(devices.as_array().expect("there is a list").iter().any(is_there), "{devices}");
-            server.stop();
+    let place = unpack(Place::new(), "plain");
+    let login = place.path("device-home/.config/larder/servers/http-127.0.0.1_3A49180.json");
+    let login: Value =
+        serde_json::from_slice(&fs::read(login).expect("it is read")).expect("the login is valid JSON");
+    let token = text(&login, "token");
+    let others = fs::read_to_string(place.path("people")).expect("the file is read");
+    let people = format!("owner admin {PASSWORD}\nowner admin {token}\n{others}");
+    for start in ["the first", "the second"] {
+        let server = place.start();
+        for line in people.lines() {
+            let [role, user, secret] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+                panic!("expected a role, a user and a secret: {line}");
+            };
+            let mut client = Client::new(server.address(), user, secret);
+            let read = client.ok("GET", "/dav/home/versions.txt", &[], b"").text();
+            assert_eq!(read, "three\n", "{line} after {start} start");
+            let written = status(&mut client, "PUT", "/dav/home/new.txt");
+            let is_right = if role == "viewer" { written == 403 } else { [201, 204].contains(&written) };
+            assert!(is_right, "{line} after {start} start: {written}");
         }
-        place.assert_no_panic();
+        let mut device = Client::bearer(server.address(), token);
+        device.ok("GET", "/api/v1/projects/home", &[], b"");
+        let devices = place.json(&["access", "list"], 60);
+        let is_there = |device: &Value| device["name"] == login["device"] && device["user"] == "admin";
+        assert!(devices.as_array().expect("there is a list").iter().any(is_there), "{devices}");
+        server.stop();
     }
+    place.assert_no_panic();
 }

@@ -1,5 +1,5 @@
-//! Opens data directories that earlier versions of the program left, and finds in them what they held.
-//! `old_data/make` made them, and says what is in them.
+//! Opens data directories that an earlier build wrote, to catch accidental changes of the stored formats.
+//! `old_data/make` creates them, and shows what they contain.
 
 use crate::support;
 use crate::support::process::ok;
@@ -8,18 +8,16 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// The packed data directories, named by the day of the program that made them.
-pub const PACKED: [&str; 2] = ["2026-12-19", "2026-12-20"];
 /// The server's address when they were made.
 const ADDRESS: &str = "127.0.0.1:49180";
 /// Time limit of a command and of all mounts of a place, in seconds.
 const LIMIT_S: u64 = 300;
 
-/// Unpacks the archive `name` into a new place. `data` becomes its data directory.
-pub fn unpack(place: Place, name: &str, data: &str) -> Place {
-    let archive = format!("{}/tests/suite/server/old_data/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+/// Unpacks the archive into a new place. `data` becomes its data directory.
+pub fn unpack(place: Place, data: &str) -> Place {
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suite/server/old_data/drives.tar.gz");
     let folder = place.path("").display().to_string();
-    ok("tar", &["-xzf", &archive, "--xattrs", "-C", &folder], LIMIT_S);
+    ok("tar", &["-xzf", archive, "--xattrs", "-C", &folder], LIMIT_S);
     fs::rename(place.path(data), place.data()).expect("the directory is renamed");
     // The history must not end before the test sees it.
     place.configured("history-days = 36500\n")
@@ -39,8 +37,8 @@ fn drives_of_earlier_versions_are_whole() {
     if let Some(why) = support::lacking(true, &["fusermount3", "rsync"]) {
         return support::skip(&why);
     }
-    for (name, data) in PACKED.iter().flat_map(|name| [(name, "plain"), (name, "encrypted")]) {
-        let place = unpack(Place::new().mounted(LIMIT_S), name, data);
+    for data in ["plain", "encrypted"] {
+        let place = unpack(Place::new().mounted(LIMIT_S), data);
         let key = place.path("key").display().to_string();
         let place = if data == "encrypted" { place.with(&["--encryption-key", &key]) } else { place };
         let server = place.start();
@@ -62,39 +60,6 @@ fn drives_of_earlier_versions_are_whole() {
     }
 }
 
-#[test]
-fn an_old_drive_becomes_the_first_project() {
-    for name in PACKED {
-        let place = unpack(Place::new(), name, "plain");
-        let server = place.start();
-        let mut owner = server.client();
-        let projects = owner.ok("GET", "/api/projects", &[], b"").text();
-        assert!(
-            projects.contains(r#""name":"home""#) && projects.contains(r#""role":"owner""#),
-            "{projects}"
-        );
-        owner.ok("POST", "/api/projects", &[support::http::JSON], br#"{"name":"work"}"#);
-        for file in ["versions.txt", "text"] {
-            let to = format!("/dav/work/{file}");
-            owner.ok("COPY", &format!("/dav/home/{file}"), &[("Destination", &to)], b"");
-        }
-        server.stop();
-        // What maintenance keeps and counts depends on all projects.
-        for command in ["scrub", "rebuild", "gc"] {
-            place.run(&["admin", command], LIMIT_S).ok();
-        }
-        let server = place.start();
-        let mut owner = server.client();
-        for file in ["versions.txt", "text"] {
-            let [old, copied] = ["home", "work"]
-                .map(|project| owner.ok("GET", &format!("/dav/{project}/{file}"), &[], b"").body);
-            assert!(!old.is_empty() && old == copied, "{file}");
-        }
-        server.stop();
-        place.assert_no_panic();
-    }
-}
-
 /// Replaces the address of the server in a file.
 fn replace_address(file: &Path, address: SocketAddr) {
     let text = fs::read_to_string(file).expect("the file is read");
@@ -106,30 +71,28 @@ fn devices_of_earlier_versions_send_what_they_kept() {
     if let Some(why) = support::lacking(true, &["fusermount3", "rsync"]) {
         return support::skip(&why);
     }
-    for name in PACKED {
-        let home = unpack(Place::new().mounted(LIMIT_S), name, "plain");
-        let device = unpack(Place::new().mounted(LIMIT_S), name, "device");
-        let server = home.start();
-        let address = server.address();
-        // The device's token is in a file that is named after the address.
-        let servers = device.path("device-home/.config/larder/servers");
-        let token = |port: u16| servers.join(format!("http-127.0.0.1_3A{port}.json"));
-        fs::rename(token(49180), token(address.port())).expect("the file is renamed");
-        replace_address(&token(address.port()), address);
-        replace_address(&device.data().join("origin.json"), address);
-        fs::remove_dir(device.path("home")).expect("the home is empty");
-        fs::rename(device.path("device-home"), device.path("home")).expect("the file is renamed");
+    let home = unpack(Place::new().mounted(LIMIT_S), "plain");
+    let device = unpack(Place::new().mounted(LIMIT_S), "device");
+    let server = home.start();
+    let address = server.address();
+    // The device's token is in a file that is named after the address.
+    let servers = device.path("device-home/.config/larder/servers");
+    let token = |port: u16| servers.join(format!("http-127.0.0.1_3A{port}.json"));
+    fs::rename(token(49180), token(address.port())).expect("the file is renamed");
+    replace_address(&token(address.port()), address);
+    replace_address(&device.data().join("origin.json"), address);
+    fs::remove_dir(device.path("home")).expect("the home is empty");
+    fs::rename(device.path("device-home"), device.path("home")).expect("the file is renamed");
 
-        let mounted = device.mount_home(address).unwrap_or_else(|why| panic!("{why}\n{}", device.log()));
-        device.run(&["admin", "push", &device.mount().display().to_string(), "--wait"], LIMIT_S).ok();
-        for (file, text) in [("unsent.txt", "written offline\n"), ("unsent/versions.txt", "three\n")] {
-            assert_eq!(fs::read_to_string(home.mount().join(file)).expect(file), text);
-        }
-        assert_same(&home.mount(), &device.mount());
-        device.run(&["admin", "scrub"], LIMIT_S).ok();
-        mounted.stop();
-        server.stop();
-        device.assert_no_panic();
-        home.assert_no_panic();
+    let mounted = device.mount_home(address).unwrap_or_else(|why| panic!("{why}\n{}", device.log()));
+    device.run(&["admin", "push", &device.mount().display().to_string(), "--wait"], LIMIT_S).ok();
+    for (file, text) in [("unsent.txt", "written offline\n"), ("unsent/versions.txt", "three\n")] {
+        assert_eq!(fs::read_to_string(home.mount().join(file)).expect(file), text);
     }
+    assert_same(&home.mount(), &device.mount());
+    device.run(&["admin", "scrub"], LIMIT_S).ok();
+    mounted.stop();
+    server.stop();
+    device.assert_no_panic();
+    home.assert_no_panic();
 }

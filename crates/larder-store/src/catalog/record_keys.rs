@@ -12,8 +12,6 @@ pub mod settings {
     pub const KNOWN_UPTIME: &[u8] = b"known-uptime";
     /// The epochs of the change feed, in JSON.
     pub const EPOCHS: &[u8] = b"epochs";
-    /// The number of devices that the first release created, in decimal.
-    pub const CREATED_DEVICES: &[u8] = b"devices-made";
     /// The last range of ids granted in the regular sequence, in decimal.
     pub const LAST_RANGE: &[u8] = b"ranges";
     /// The present stretch of skipped ranges of ids: the next one and the end, in decimal.

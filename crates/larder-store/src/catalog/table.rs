@@ -17,11 +17,11 @@ pub type RawRecord = (Vec<u8>, Vec<u8>);
 pub enum RawTable {
     /// WebDAV locks by token. Only [`Op::Lock`](super::Op::Lock) changes them.
     Locks = 1,
-    /// Users of the first release, by name.
+    /// No longer written. The logs of converted drives still contain users in this table.
     Users = 2,
     /// Settings changed while running.
     Settings = 3,
-    /// Devices of the first release, by the hash of their token.
+    /// No longer written. The logs of converted drives still contain devices in this table.
     Devices = 4,
     /// The part of the server's catalog that a mirror knows, by folder.
     Mirror = 5,

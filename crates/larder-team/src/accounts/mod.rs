@@ -126,6 +126,19 @@ impl Accounts {
         Ok(Prepared { value: account, changes, records: self.records.clone() })
     }
 
+    /// Adds a member of `home` whose password is already hashed, without an audit event. An owner also
+    /// becomes an admin. Tests use this with a cheap hash, because hashing a password is slow on purpose.
+    ///
+    /// # Errors
+    /// `Exists` if the name is taken; errors of the catalog.
+    pub fn add_with_hash(&self, name: &str, role: Role, hash: &str) -> Result<()> {
+        self.check_new_name(name)?;
+        let server_role = if role == Role::Owner { ServerRole::Admin } else { ServerRole::User };
+        let mut changes = RecordChanges::default();
+        self.admit(&mut changes, &new_account(name, server_role, hash.to_owned()), Some(role))?;
+        self.records.commit(changes)
+    }
+
     /// Checks that the user `name` can have an e-mail address. The index of the addresses refuses one that
     /// another user gets at the same time.
     ///

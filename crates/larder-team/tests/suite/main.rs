@@ -3,6 +3,7 @@
 mod access;
 mod accounts;
 mod audit;
+mod format;
 mod holders;
 mod identities;
 mod invites;
@@ -18,5 +19,4 @@ mod support;
 mod sweeps;
 mod tokens;
 mod transfers;
-mod upgrade;
 mod uploads;

@@ -13,18 +13,18 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use larder_api::{Api, ApiSettings, AuthError, Body};
 use larder_core::{
-    ChunkId, Head, LazyManifest, Manifest, Name, Node, NodeContent, NodeId, NodeKind, Timestamp,
+    ChunkId, Head, LazyManifest, Manifest, Name, Node, NodeContent, NodeId, NodeKind, Role, Timestamp,
 };
 use larder_device_api::DeviceApi;
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts, WriteTarget};
 use larder_rest::{Rest, RestParts, RoomToken, UserLimiter};
-use larder_store::catalog::{Cursor, NewNode, RawTable};
+use larder_store::catalog::{Cursor, NewNode};
 use larder_store::faulty::{Faults, Faulty};
 use larder_store::log::{self, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
-use larder_store::{Commit, Durability, KvCatalog, Op};
+use larder_store::{Durability, KvCatalog, Op};
 use larder_team::{Caller, NewToken, Team, TeamParts, TeamSettings, retry};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl Answer {
 }
 
 /// The users: an owner, an editor and a viewer.
-const USERS: [(&str, &str); 3] = [("ann", "owner"), ("ed", "editor"), ("vic", "viewer")];
+const USERS: [(&str, Role); 3] = [("ann", Role::Owner), ("ed", Role::Editor), ("vic", Role::Viewer)];
 /// The hash of their password `secret`, with so little memory that it takes no time.
 const HASH: &str =
     "$argon2id$v=19$m=8,t=1,p=1$YSBzYWx0IG9mIHRlc3RzIQ$OxgZLOt/j8swpt0WyHZjawmnAOznncaMNjEb5rVd+qU";
@@ -193,20 +193,16 @@ impl World {
     ) -> World {
         let catalog = parts.catalog.clone();
         let clock = parts.clock.clone();
-        // As the first release stored them.
-        let user = |(name, role): (&str, &str)| Op::SetRecord {
-            table: RawTable::Users,
-            key: name.as_bytes().to_vec(),
-            value: Some(json!({ "role": role, "hash": HASH }).to_string().into_bytes()),
-        };
-        let ops = Vec::from(USERS.map(user));
-        let at = clock.now();
-        let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Power };
-        catalog.commit(commit).expect("the users are stored");
         let drive = Drive::open(parts, settings).expect("the drive opens");
         let store = Arc::new(MemoryProjects::new(catalog));
         let parts = TeamParts { store, home: drive.clone(), clock: clock.clone(), random: noise };
         let team = Team::open(parts, TeamSettings::default()).expect("the team opens");
+        // A store that is opened again has its users already.
+        if team.accounts().list(None, 1).expect("the users are readable").items.is_empty() {
+            for (name, role) in USERS {
+                team.accounts().add_with_hash(name, role, HASH).expect("the user is added");
+            }
+        }
         let api = Apis::new(&team, change(ApiSettings::new(noise)));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("the runtime starts");

@@ -1,0 +1,32 @@
+//! Records in the unsupported format 1 are rejected and left unchanged.
+
+use crate::support::{Store, refusal};
+use larder_core::ErrorKind;
+use larder_store::Op;
+use larder_store::catalog::RawTable;
+use larder_store::faulty::StoreCall;
+
+fn store_old_record(store: &Store, table: RawTable) {
+    store.commit(vec![Op::SetRecord { table, key: b"ann".to_vec(), value: Some(b"{}".to_vec()) }]);
+}
+
+#[test]
+fn the_old_format_is_rejected_without_a_commit() {
+    for table in [RawTable::Users, RawTable::Devices] {
+        let store = Store::new();
+        store_old_record(&store, table);
+        // Any commit would turn the error into `Unavailable`.
+        store.faults.fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
+        assert_eq!(refusal(store.open()), ErrorKind::Unsupported);
+    }
+}
+
+#[test]
+fn a_converted_drive_opens_despite_leftover_records() {
+    let store = Store::new();
+    store.open().expect("a new store opens");
+    // The conversion from format 1 left damaged records in the old tables.
+    store_old_record(&store, RawTable::Users);
+    store_old_record(&store, RawTable::Devices);
+    store.open().expect("the leftover records are ignored");
+}
