@@ -18,9 +18,6 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
-/// The end of the name of a hidden file that `larder copy` has not completed yet. It is neither
-/// synchronised nor published.
-pub const PART_SUFFIX: &str = ".larder-part";
 /// Chunks in one request: about 8 MiB.
 const BATCH: usize = 32;
 /// The chunk that a long run of zeros consists of.

@@ -10,6 +10,7 @@
 //! - [`PathResidency`] says how much of a path is on the device.
 //! - [`Download`] completes ordinary files, and [`folder`] synchronises ordinary folders, without a mirror.
 //!   [`FolderWatcher`] reports changes in them.
+//! - [`PartFile`] holds a file or folder that is being received, until it is complete.
 //!
 //! The drive itself ([`larder_drive`]) decides how files behave and fetches chunks for readers. This crate
 //! talks to a server through [`larder_protocol::Origin`] only.
@@ -28,6 +29,7 @@ mod given;
 pub mod mirror;
 pub mod outbox;
 mod parallel;
+mod part_file;
 mod pinner;
 mod publish;
 mod push;
@@ -37,12 +39,13 @@ mod sync_parts;
 mod watcher;
 
 pub use conflict::{ConflictPolicy, ResolveOptions, RetryStage};
-pub use download::{Download, PART_SUFFIX};
+pub use download::Download;
 pub use evictor::Evictor;
 pub use follower::{FeedFollower, catch_up};
 pub use given::GivenChunks;
 pub use mirror::{Mirror, PushOutcome};
 pub use parallel::on_threads;
+pub use part_file::{PartFile, supports_syncfs};
 pub use pinner::Pinner;
 pub use publish::{Publication, PublishSettings, PublishStatus};
 pub use push::{ConflictSettings, Label, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader};

@@ -3,18 +3,17 @@
 
 use super::layout::Layout;
 use super::outgoing::failed;
-use crate::transfer::part_name;
 use larder_core::{ByteSize, Error, ErrorKind, Name, Result};
 use larder_messages::{ROOM_FILES_MAX, ROOM_FOLDERS_MAX, RoomFile, RoomPieces, room_folder_count};
-use rustix::fs::{Advice, CWD, OFlags, RenameFlags};
-use rustix::io::Errno;
+use larder_sync::{PartFile, supports_syncfs};
+use rustix::fs::Advice;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -22,8 +21,6 @@ use std::time::{Duration, UNIX_EPOCH};
 const WRITE_BEHIND_BYTES: u64 = 8 << 20;
 /// The most files that get an `fsync` each. For more, one `syncfs` is faster.
 const SYNCED_SINGLY_MAX: usize = 64;
-/// The type of mounts such as Larder's, which `syncfs` does not reach. Source: statfs(2).
-const FUSE_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 /// The most names that are tried if the first one is taken.
 const NAMES_MAX: u32 = 1000;
 
@@ -75,9 +72,8 @@ pub(super) struct Incoming {
     contents: Contents,
     /// The folder that the user chose.
     dir: PathBuf,
-    /// The hidden folder in it, and its lock.
-    part: PathBuf,
-    lock: File,
+    /// The hidden folder in it.
+    part: PartFile,
     /// The file or folder in that one. Its name stands for the content.
     top: PathBuf,
     /// Has all bytes that count as stored.
@@ -90,31 +86,19 @@ impl Incoming {
     /// # Errors
     /// `Conflict` if another command uses the place; `Denied` if another user has made it.
     pub(super) fn open(dir: &Path, contents: Contents, mark: &str) -> Result<Self> {
-        let part = dir.join(part_name(OsStr::from_bytes(contents.name.as_bytes())));
-        let failure = |e| failed(&part, e);
         fs::create_dir_all(dir).map_err(|e| failed(dir, e))?;
-        allowing(io::ErrorKind::AlreadyExists, DirBuilder::new().mode(0o700).create(&part))
-            .map_err(failure)?;
-        let flags = (OFlags::NOFOLLOW | OFlags::DIRECTORY).bits() as i32;
-        let lock = File::options().read(true).custom_flags(flags).open(&part).map_err(failure)?;
-        // Some disks, such as those with FAT, give everything the same owner.
-        let owners = [rustix::process::geteuid().as_raw(), dir.metadata().map_err(failure)?.uid()];
-        if !owners.contains(&lock.metadata().map_err(failure)?.uid()) {
-            let what = format!("{} belongs to another user", part.display());
-            return Err(Error::denied(what).advise("choose another folder"));
-        }
-        // NFS locks no folders. Two commands would disturb each other there, which the hash shows.
-        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(Error::conflict(format!("another command receives into {}", part.display())));
-        }
-        let top = part.join(mark);
-        for entry in fs::read_dir(&part).map_err(failure)? {
+        let target = dir.join(OsStr::from_bytes(contents.name.as_bytes()));
+        let part = PartFile::open_folder(&target)?;
+        let hidden = PartFile::path_for(&target);
+        let failure = |e| failed(&hidden, e);
+        let top = hidden.join(mark);
+        for entry in fs::read_dir(&hidden).map_err(failure)? {
             let path = entry.map_err(failure)?.path();
             if path != top {
                 remove(&path)?;
             }
         }
-        Ok(Self { contents, dir: dir.to_owned(), part, lock, top, hasher: blake3::Hasher::new() })
+        Ok(Self { contents, dir: dir.to_owned(), part, top, hasher: blake3::Hasher::new() })
     }
 
     /// Returns how much of the content is stored, in bytes.
@@ -178,7 +162,7 @@ impl Incoming {
     /// # Errors
     /// `NoSpace` if not.
     pub(super) fn check_room(&self) -> Result<()> {
-        let Ok(disk) = rustix::fs::fstatvfs(&self.lock) else { return Ok(()) };
+        let Ok(disk) = rustix::fs::fstatvfs(self.part.file()) else { return Ok(()) };
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = self.contents.layout.size_bytes() - self.position();
         if disk.f_blocks == 0 || needed <= free {
@@ -232,31 +216,24 @@ impl Incoming {
         for number in 1..=NAMES_MAX {
             let name = &self.contents.name;
             let name = if number == 1 { name.clone() } else { name.labelled(&number.to_string())? };
-            let path = self.dir.join(OsStr::from_bytes(name.as_bytes()));
-            match rename_to_new(&self.top, &path) {
-                Ok(()) => return sync(&self.dir).map(|()| path),
-                Err(Errno::EXIST) => {}
-                Err(errno) => return Err(failed(&path, errno.into())),
+            let name = OsStr::from_bytes(name.as_bytes());
+            let path = self.dir.join(name);
+            match self.part.publish_entry(self.top.file_name().unwrap_or_default(), name) {
+                Ok(()) => return Ok(path),
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
+                Err(e) => return Err(failed(&path, e)),
             }
         }
         Err(Error::exists(format!("{} has too many files of this name", self.dir.display())))
     }
 
     fn sync(&self) -> Result<()> {
-        let is_fuse = rustix::fs::fstatfs(&self.lock).is_ok_and(|disk| disk.f_type == FUSE_MAGIC);
-        if self.contents.files.len() > SYNCED_SINGLY_MAX && !is_fuse {
-            return rustix::fs::syncfs(&self.lock).map_err(|e| failed(&self.part, e.into()));
+        if self.contents.files.len() > SYNCED_SINGLY_MAX && supports_syncfs(self.part.file()) {
+            return rustix::fs::syncfs(self.part.file()).map_err(|e| failed(&self.top, e.into()));
         }
         let paths: Vec<PathBuf> = self.contents.files.iter().map(|file| self.path(file)).collect();
         let all = paths.iter().flat_map(|path| path.ancestors()).filter(|path| path.starts_with(&self.top));
         all.collect::<BTreeSet<&Path>>().into_iter().try_for_each(sync)
-    }
-}
-
-impl Drop for Incoming {
-    fn drop(&mut self) {
-        // It stays if it has something to go on with.
-        let _ = fs::remove_dir(&self.part);
     }
 }
 
@@ -281,15 +258,6 @@ fn set_time(file: &File, entry: &RoomFile) {
     }
 }
 
-fn rename_to_new(from: &Path, to: &Path) -> rustix::io::Result<()> {
-    match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // NFS does not know the flag.
-        Err(Errno::INVAL) if to.symlink_metadata().is_ok() => Err(Errno::EXIST),
-        Err(Errno::INVAL) => rustix::fs::rename(from, to),
-        renamed => renamed,
-    }
-}
-
 fn sync(path: &Path) -> Result<()> {
     File::open(path).and_then(|file| file.sync_all()).map_err(|e| failed(path, e))
 }
@@ -298,11 +266,10 @@ fn sync(path: &Path) -> Result<()> {
 fn remove(path: &Path) -> Result<()> {
     let is_folder = path.symlink_metadata().is_ok_and(|found| found.is_dir());
     let removed = if is_folder { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    allowing(io::ErrorKind::NotFound, removed).map_err(|e| failed(path, e))
-}
-
-fn allowing(kind: io::ErrorKind, outcome: io::Result<()>) -> io::Result<()> {
-    outcome.or_else(|e| if e.kind() == kind { Ok(()) } else { Err(e) })
+    match removed {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed(path, e)),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

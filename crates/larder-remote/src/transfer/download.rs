@@ -228,13 +228,13 @@ impl Transfer<'_> {
 
     fn receive(&self, target: &Target, connections: usize, patience: &mut Patience) -> Result<()> {
         for round in 0..=ROUNDS_MAX {
-            if self.download.survey(&target.file)? {
+            if self.download.survey(target.part.file())? {
                 return Ok(());
             }
             if round == 0
                 && let Ok(old) = File::open(&target.path)
             {
-                self.download.take_from(&old, &target.file)?;
+                self.download.take_from(&old, target.part.file())?;
             }
             if round < ROUNDS_MAX {
                 self.fetch(target, connections, patience)?;
@@ -247,7 +247,7 @@ impl Transfer<'_> {
     fn fetch(&self, target: &Target, connections: usize, patience: &mut Patience) -> Result<()> {
         loop {
             let before = self.download.received_bytes();
-            let outcome = self.download.fetch(&target.file, connections, &|| self.admit());
+            let outcome = self.download.fetch(target.part.file(), connections, &|| self.admit());
             if self.download.received_bytes() > before {
                 patience.moved();
             }

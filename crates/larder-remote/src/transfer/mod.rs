@@ -9,6 +9,5 @@ mod upload;
 pub use download::{DownloadOptions, DownloadedFile, RemoteFile, download};
 pub use parts::TransferParts;
 pub(crate) use parts::pause;
-pub(crate) use target::part_name;
 pub(crate) use upload::{CONTENT_DIGEST, content_digest};
 pub use upload::{RemoteFolder, upload};

@@ -1,6 +1,7 @@
 //! Entries of local folders, and what can be done with them. A symlink is an entry like any other: none is
 //! followed.
 
+use crate::part_file::{lacks_rename_flags, rename_new};
 use larder_core::Timestamp;
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId, Stamp};
 use rustix::fd::{AsFd, OwnedFd};
@@ -8,9 +9,11 @@ use rustix::fs::{
     self, AtFlags, FileType, Mode, OFlags, RenameFlags, Statx, StatxFlags, StatxTimestamp, Timestamps,
 };
 use rustix::io::Errno;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{ErrorKind, Result};
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 
 /// The attributes that are needed of an item.
 const WANTED: StatxFlags = StatxFlags::BASIC_STATS.union(StatxFlags::BTIME).union(StatxFlags::MNT_ID);
@@ -152,14 +155,7 @@ impl LocalEntry {
 
     /// Renames the item to `to`. Fails with `AlreadyExists` if the name is taken.
     pub(super) fn rename(&self, to: &LocalEntry) -> Result<()> {
-        match self.rename_with(to, RenameFlags::NOREPLACE) {
-            // Some file systems cannot check the name themselves.
-            Err(error) if lacks_flags(error) => match to.find() {
-                Ok(_) => Err(Errno::EXIST.into()),
-                Err(_) => Ok(fs::renameat(&self.folder, &self.name[..], &to.folder, &to.name[..])?),
-            },
-            renamed => Ok(renamed?),
-        }
+        rename_new(&self.folder, OsStr::from_bytes(&self.name), &to.folder, OsStr::from_bytes(&to.name))
     }
 
     /// Renames the item to `to`, a spelling that the file system treats as its present name. In between, it
@@ -194,7 +190,7 @@ impl LocalEntry {
                 Err(ErrorKind::NotFound.into())
             }
             // Without an exchange, there is a moment in which the name leads to nothing.
-            Err(error) if lacks_flags(error) => {
+            Err(error) if lacks_rename_flags(error) => {
                 old.rename(self)?;
                 to.rename_expected(old, expected)?;
                 self.rename(to)
@@ -267,10 +263,6 @@ fn xattrs(file: &File) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         Ok((name, buffer[..length].to_vec()))
     };
     names.into_iter().map(value).collect()
-}
-
-fn lacks_flags(error: Errno) -> bool {
-    matches!(error, Errno::INVAL | Errno::NOSYS | Errno::NOTSUP)
 }
 
 fn mode(attributes: &Attributes) -> Mode {

@@ -3,12 +3,13 @@
 use super::entry::{self, LocalEntry};
 use super::filter::{check_patterns, is_ignore_file};
 use super::journal::{BegunStep, JournalRecord, StepKind};
-use super::root::{PARTS, Root, SYNC_EACH_MAX};
+use super::root::{PARTS, Root};
 use super::round::Round;
 use super::summary::concerns_server;
 use crate::chunks::wrong_bytes;
 use crate::download::Download;
 use crate::parallel::{THREADS, grouped, in_parallel};
+use crate::part_file::PartFile;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use larder_policy::conflict::Side;
@@ -78,7 +79,7 @@ impl Round<'_> {
     }
 
     fn receive_group(&self, paths: Vec<TreePath>, connections: usize) -> Result<()> {
-        let is_many = paths.len() > SYNC_EACH_MAX;
+        let is_many = self.root.syncs_together(paths.len());
         let settle = |file: &File| if is_many { Ok(()) } else { file.sync_all() };
         let sources = Sources { chunks: self.small_files(&paths), connections };
         let mut parts = Vec::new();
@@ -213,10 +214,12 @@ impl Round<'_> {
             ItemContent::File(head) => {
                 part.name = format!("{place:016x}-{}", &head.etag()[..16]).into();
                 // An interrupted run may have completed it, and it may be read-only since.
-                let file = part.create().or_else(|_| part.remove().and_then(|()| part.create()));
-                let file = file.map_err(failed)?;
-                self.complete(path, &Download::new(self.origin, node, head)?, &file, sources)?;
-                entry::set(&file, &wanted, self.with_xattrs).and_then(|()| settle(&file)).map_err(failed)?;
+                let open = || PartFile::open_in(&part.folder, &part.name);
+                let partial = open().or_else(|_| part.remove().and_then(|()| open())).map_err(failed)?;
+                let file = partial.file();
+                self.complete(path, &Download::new(self.origin, node, head)?, file, sources)?;
+                entry::set(file, &wanted, self.with_xattrs).and_then(|()| settle(file)).map_err(failed)?;
+                partial.close();
             }
             ItemContent::Symlink(target) => {
                 // One may be left over from an interrupted run.

@@ -6,7 +6,7 @@
 
 use super::entry::{EntryStat, LocalEntry};
 use crate::chunks::disk_error;
-use crate::download::PART_SUFFIX;
+use crate::part_file::{PART_SUFFIX, supports_syncfs};
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use larder_policy::folder_sync::path::{joined, name, parent};
 use larder_policy::folder_sync::{ItemId, SecondNames, Stamp, TreePath};
@@ -38,7 +38,7 @@ const LISTED_BYTES: usize = 32 << 10;
 /// Maximum number of attempts to find a free name in the trash.
 const PLACES_MAX: u32 = 100;
 /// Above this number of files, the whole file system is made durable at once.
-pub(super) const SYNC_EACH_MAX: usize = 16;
+const SYNC_EACH_MAX: usize = 16;
 /// File systems that store each name byte by byte: ext4, XFS, Btrfs, F2FS and tmpfs. Source: statfs(2).
 const EXACT_DISKS: [u32; 5] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x0102_1994];
 
@@ -327,6 +327,11 @@ impl Root {
         Ok(())
     }
 
+    /// Returns true if [`Root::sync_all`] should replace an `fsync` for each of `count` files or folders.
+    pub(super) fn syncs_together(&self, count: usize) -> bool {
+        count > SYNC_EACH_MAX && supports_syncfs(&self.top)
+    }
+
     /// Makes all files on this file system durable.
     pub(super) fn sync_all(&self) -> io::Result<()> {
         Ok(fs::syncfs(&self.top)?)
@@ -337,7 +342,7 @@ impl Root {
         let mut folders: Vec<&[u8]> = paths.map(|path| parent(path)).collect();
         folders.sort_unstable();
         folders.dedup();
-        if folders.len() > SYNC_EACH_MAX {
+        if self.syncs_together(folders.len()) {
             return self.sync_all();
         }
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
