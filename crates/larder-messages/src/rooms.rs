@@ -150,12 +150,6 @@ pub struct RoomOffer {
     /// The hash of the content.
     pub file_hash: Option<String>,
     pub hash_signature: Option<String>,
-    /// The project that has the file or folder, in place of name and size. The server is then the source.
-    pub project: Option<String>,
-    /// The path in that project.
-    pub path: Option<String>,
-    /// True if such an offer stays when its sender leaves.
-    pub stays: bool,
 }
 
 /// How a receiver accepts an offer. A repetition returns the same transfer.
@@ -168,10 +162,6 @@ pub struct RoomAccept {
     pub signature: Option<String>,
     /// True if the receiver will report `verified`, so that the sender can wait for that.
     pub verifies: bool,
-    /// The project into which the server writes it.
-    pub project: Option<String>,
-    /// The folder in that project.
-    pub path: Option<String>,
 }
 
 /// Why a receiver rejects an offer.
@@ -208,16 +198,6 @@ pub enum RoomStatus {
     Failed,
     Cancelled,
     Rejected,
-}
-
-/// The source of the content of a transfer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum RoomSource {
-    #[default]
-    Sender,
-    /// The server reads it from a project.
-    Server,
 }
 
 /// A transfer in a room, or an offer for all. Each participant who accepts such an offer gets a transfer with
@@ -259,11 +239,6 @@ pub struct RoomTransfer {
     pub lapsed: bool,
     /// The participant who is away, and for whom the transfer waits.
     pub waiting_for: Option<String>,
-    #[serde(deserialize_with = "words::known")]
-    #[schema(schema_with = source)]
-    pub source: RoomSource,
-    /// True if it stays when its sender leaves.
-    pub stays: bool,
     /// True once the receiver has accepted it.
     pub accepted: bool,
     /// What the offer says in `sealed`.
@@ -291,10 +266,6 @@ pub struct RoomTransfer {
 
 fn status() -> ObjectBuilder {
     words::one_of(&["pending", "active", "paused", "completed", "failed", "cancelled", "rejected"])
-}
-
-fn source() -> ObjectBuilder {
-    words::one_of(&["sender", "server"])
 }
 
 /// A message from the server. Each one with a transfer replaces what the client knows of that transfer.

@@ -1,21 +1,20 @@
 //! The bytes of a transfer: how the receiver reads them, and how the sender's pieces arrive. Only a whole
 //! piece that has passed its checks goes to a reader.
 
-use crate::offer::short;
 use crate::participant::must_be_accepted;
-use crate::relay::{Checksums, Slot, StoredContent};
-use crate::room::{Room, no_transfer};
-use crate::transfer::{SENDER_LEFT, SaveTask, Transfer};
+use crate::relay::{Checksums, Slot};
+use crate::room::Room;
+use crate::transfer::{SENDER_LEFT, Transfer};
 use crate::{MediaTypes, Participant};
 use bytes::Bytes;
 use larder_core::{Error, Result};
-use larder_messages::{ROOM_PIECE_DAMAGED, RoomAccept, RoomStatus, RoomTransfer};
+use larder_messages::{ROOM_PIECE_DAMAGED, RoomStatus};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 /// The most bytes that a reader gets at a time. Even a slow line takes that many within the timeout.
 const STEP_MAX_BYTES: u64 = 128 << 10;
@@ -31,20 +30,13 @@ pub struct Content {
     /// What is left to read.
     range: Range<u64>,
     wake: Arc<Notify>,
-    updates: watch::Receiver<()>,
-    /// True if the server saves it. It then waits for a transfer that a timeout has ended.
-    saves: bool,
 }
 
 /// What a reader does next.
 enum Step {
     Return(Bytes),
     Wait,
-    /// Waits until the transfer may go on.
-    WaitForUpdate,
     Sleep(Duration),
-    /// Reads the piece with this number and this range.
-    Load(Arc<dyn StoredContent>, u64, Range<u64>),
 }
 
 /// A piece that the sender is sending. If it is dropped before its end, the piece is requested again.
@@ -62,46 +54,8 @@ impl Participant {
     /// # Errors
     /// `RateLimited` if the transfer did not count as running, and too many others do.
     pub fn read(&self, transfer_id: &str, range: Range<u64>) -> Result<Content> {
-        self.read_in(&mut self.room.lock(), transfer_id, range)
-    }
-
-    /// Accepts an offer that the server saves and verifies, and begins to read all of it. A repetition gets
-    /// no reader. The reader outlasts timeouts, and the transfer counts as running until it is dropped.
-    ///
-    /// # Errors
-    /// Those of [`Participant::accept`]; `Conflict` if the receiver gets the content in another way.
-    pub fn accept_to_save(&self, id: &str, accept: &RoomAccept) -> Result<(RoomTransfer, Option<Content>)> {
-        short("signature", &accept.signature)?;
         let mut room = self.room.lock();
-        let index = self.own_transfer(&mut room, id, true)?;
-        let transfer = &room.transfers[index];
-        transfer.must_be_alive()?;
-        if transfer.save_task != SaveTask::Absent {
-            return Ok((transfer.shown(room.now().tick), None));
-        }
-        if transfer.entry.sealed || transfer.updates.receiver_count() > 0 || transfer.has_ended() {
-            let error = Error::conflict("the transfer was accepted as a download");
-            return Err(error.advise("upload what has arrived, or ask for a new offer"));
-        }
-        room.admit_again(index)?;
-        // A browser computes the hash only for a receiver who verifies, and a shell waits only for that one.
-        let accept = RoomAccept { verifies: true, sealed: false, ..accept.clone() };
-        let transfer = self.accept_at(&mut room, index, &accept)?;
-        let mut content = self.read_in(&mut room, &transfer.transfer_id, 0..u64::MAX)?;
-        content.saves = true;
-        room.transfers[index].save_task = SaveTask::Running;
-        room.count_senders();
-        Ok((transfer, Some(content)))
-    }
-
-    /// Returns the checksums of a transfer, which its receiver computes.
-    pub fn checksums(&self, transfer_id: &str) -> Result<Arc<Mutex<Checksums>>> {
-        let room = self.room.lock();
-        Ok(room.transfers[self.readable(&room, transfer_id)?].relay.checksums.clone())
-    }
-
-    fn read_in(&self, room: &mut Room, transfer_id: &str, range: Range<u64>) -> Result<Content> {
-        let index = self.readable(room, transfer_id)?;
+        let index = self.readable(&room, transfer_id)?;
         room.admit_again(index)?;
         let now = room.now();
         let transfer = &mut room.transfers[index];
@@ -118,8 +72,13 @@ impl Participant {
         if !range.is_empty() && room.transfers[index].relay.position(&wake).is_none() {
             return Err(Error::conflict(SENDER_LEFT));
         }
-        let updates = room.transfers[index].updates.subscribe();
-        Ok(Content { receiver: self.clone(), transfer_id, range, wake, updates, saves: false })
+        Ok(Content { receiver: self.clone(), transfer_id, range, wake })
+    }
+
+    /// Returns the checksums of a transfer, which its receiver computes.
+    pub fn checksums(&self, transfer_id: &str) -> Result<Arc<Mutex<Checksums>>> {
+        let room = self.room.lock();
+        Ok(room.transfers[self.readable(&room, transfer_id)?].relay.checksums.clone())
     }
 
     /// Checks that [`Participant::read`] is allowed, and changes nothing.
@@ -146,7 +105,7 @@ impl Participant {
         transfer.must_be_alive()?;
         let pieces = transfer.entry.pieces();
         let piece = first_chunk / pieces.chunks();
-        let is_piece = first_chunk.is_multiple_of(pieces.chunks()) && transfer.stored.is_none();
+        let is_piece = first_chunk.is_multiple_of(pieces.chunks());
         let slot = transfer.relay.slots.get_mut(&piece).filter(|slot| is_piece && slot.whole.is_none());
         let slot = slot.ok_or_else(not_needed)?;
         let plain = pieces.plain_range(piece);
@@ -172,75 +131,14 @@ impl Content {
             match self.step()? {
                 Step::Return(bytes) => return Ok(Some(bytes)),
                 Step::Wait => self.wake.notified().await,
-                Step::WaitForUpdate => self.updated().await?,
                 Step::Sleep(wait) => tokio::time::sleep(wait).await,
-                Step::Load(stored, piece, range) => {
-                    let read = stored.read(range.clone()).await;
-                    self.loaded(piece, range.end - range.start, read)?;
-                }
             }
         }
         Ok(None)
     }
 
-    /// Returns the hash that the content must have, once all of it was read. It waits for that of a sender
-    /// who signs. Returns `None` if no hash was named, and none will be.
-    ///
-    /// # Errors
-    /// `Conflict` or `NotFound` if the transfer has gone wrong, or the sender does not name the hash in time.
-    ///
-    /// # Cancel safety
-    /// Dropping the future loses nothing.
-    pub async fn hash(&mut self) -> Result<Option<String>> {
-        loop {
-            {
-                let room = self.receiver.room.lock();
-                let transfer = &room.transfers[self.index(&room)?];
-                if !transfer.awaits_hash(room.now().tick)? {
-                    return Ok(transfer.entry.file_hash.clone());
-                }
-            }
-            self.updated().await?;
-        }
-    }
-
-    /// Checks that what was read is still wanted.
-    ///
-    /// # Errors
-    /// `Conflict` or `NotFound` if the transfer has gone wrong for good, or its room has ended.
-    pub fn must_be_wanted(&self) -> Result<()> {
-        let room = self.receiver.room.lock();
-        let transfer = &room.transfers[self.index(&room)?];
-        if transfer.has_lapsed { Ok(()) } else { transfer.must_be_alive() }
-    }
-
-    /// Returns true if the room has forgotten the transfer. A new one may have its id.
-    pub fn is_forgotten(&self) -> bool {
-        self.updates.has_changed().is_err()
-    }
-
-    async fn updated(&mut self) -> Result<()> {
-        self.updates.changed().await.map_err(|_| no_transfer())
-    }
-
     fn index(&self, room: &Room) -> Result<usize> {
-        let index = room.find(&self.receiver.id, &self.transfer_id)?;
-        if self.is_forgotten() { Err(no_transfer()) } else { Ok(index) }
-    }
-
-    /// Becomes a reader again after a timeout, once the transfer goes on. It has kept its place.
-    fn rejoin(&self, room: &mut Room, index: usize) -> Result<Step> {
-        let transfer = &room.transfers[index];
-        if !self.saves || (transfer.has_ended() && !transfer.has_lapsed) {
-            return Err(transfer.ended());
-        }
-        if !transfer.has_lapsed {
-            let now = room.now().tick;
-            room.transfers[index].reading_began(now);
-            room.transfers[index].relay.add_reader(self.range.clone(), self.wake.clone());
-            room.update_all();
-        }
-        Ok(Step::WaitForUpdate)
+        room.find(&self.receiver.id, &self.transfer_id)
     }
 
     fn step(&mut self) -> Result<Step> {
@@ -248,16 +146,12 @@ impl Content {
         let index = self.index(room)?;
         let now = room.now();
         let transfer = &mut room.transfers[index];
-        let Some(position) = transfer.relay.position(&self.wake) else { return self.rejoin(room, index) };
+        let Some(position) = transfer.relay.position(&self.wake) else { return Err(transfer.ended()) };
         let pieces = transfer.entry.pieces();
         if transfer.status() == RoomStatus::Paused {
             return Ok(Step::Wait);
         }
-        let Some(bytes) = transfer.relay.bytes_at(position, pieces) else {
-            let piece = position / pieces.sent_bytes();
-            let stored = transfer.stored.clone();
-            return Ok(stored.map_or(Step::Wait, |own| Step::Load(own, piece, pieces.plain_range(piece))));
-        };
+        let Some(bytes) = transfer.relay.bytes_at(position, pieces) else { return Ok(Step::Wait) };
         let mut length = STEP_MAX_BYTES.min(bytes.len() as u64).min(self.range.end - position);
         if let Some(bucket) = &mut room.bandwidth {
             length = length.min(bucket.piece_bytes());
@@ -274,27 +168,12 @@ impl Content {
         room.update(index, now);
         Ok(Step::Return(bytes.slice(..length as usize)))
     }
-
-    fn loaded(&self, piece: u64, length_bytes: u64, read: Result<Bytes>) -> Result<()> {
-        let mut room = self.receiver.room.lock();
-        let index = self.index(&room)?;
-        match read {
-            Ok(bytes) if bytes.len() as u64 == length_bytes => return store(&mut room, index, piece, bytes),
-            Ok(_) => room.transfers[index].fail("the file has changed".to_owned()),
-            Err(error) => room.transfers[index].fail(error.what().to_owned()),
-        }
-        room.update_all();
-        Err(room.transfers[index].ended())
-    }
 }
 
 impl Drop for Content {
     fn drop(&mut self) {
         let mut room = self.receiver.room.lock();
         if let Ok(index) = self.index(&room) {
-            if self.saves {
-                room.transfers[index].save_task = SaveTask::Ended;
-            }
             room.transfers[index].relay.remove_reader(&self.wake);
             room.update_all();
         }

@@ -25,7 +25,7 @@ mod transfer;
 pub use content::{ArrivingPiece, Content};
 pub use media::MediaTypes;
 pub use participant::{Connection, Participant};
-pub use relay::{Checksums, StoredContent};
+pub use relay::Checksums;
 pub use transfer::SILENCE_MAX;
 
 use larder_core::{Error, ErrorKind, Result, Timestamp, hex};

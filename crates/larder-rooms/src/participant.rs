@@ -3,12 +3,12 @@
 use crate::offer::{self, plain_id, short};
 use crate::outbox::{Inbox, Outbox, text_of};
 use crate::room::{Person, Room};
-use crate::transfer::{News, SaveTask, Transfer};
-use crate::{RoomUser, StoredContent, not_joined, too_many};
+use crate::transfer::{News, Transfer};
+use crate::{RoomUser, not_joined, too_many};
 use larder_core::{Error, Result};
 use larder_gate::AccountCheck;
 use larder_messages::{
-    RoomAccept, RoomEntry, RoomFile, RoomMessage, RoomOffer, RoomReport, RoomSource, RoomStatus, RoomTransfer,
+    RoomAccept, RoomEntry, RoomFile, RoomMessage, RoomOffer, RoomReport, RoomStatus, RoomTransfer,
 };
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
@@ -107,11 +107,11 @@ impl Participant {
         Ok(())
     }
 
-    /// Makes an offer, or repeats one. The server is the source if there is `stored` content.
+    /// Makes an offer, or repeats one.
     ///
     /// # Errors
     /// `Invalid`; `TooLarge`, `Unsupported` and `RateLimited` for what the limits refuse.
-    pub fn offer(&self, offer: RoomOffer, stored: Option<Arc<dyn StoredContent>>) -> Result<RoomTransfer> {
+    pub fn offer(&self, offer: RoomOffer) -> Result<RoomTransfer> {
         let host = self.room.lock().host.clone();
         let id = offer.transfer_id.as_deref().map_or_else(|| host.random_digits(16), plain_id);
         if !offer::is_hex(&id, 32) {
@@ -131,12 +131,9 @@ impl Participant {
                     offer_id: id.clone(),
                     room_id: room.id.clone(),
                     sender_id: self.id.clone(),
-                    source: if stored.is_some() { RoomSource::Server } else { RoomSource::Sender },
-                    stays: offer.stays && stored.is_some(),
-                    offer_sealed: entry.offer_sealed && stored.is_none(),
                     ..entry
                 };
-                self.add_offer(&mut room, Transfer::new(entry, Arc::new(offer.files), stored, now))?
+                self.add_offer(&mut room, Transfer::new(entry, Arc::new(offer.files), now))?
             }
             (Some(entry), Some(index)) => self.repeat_offer(&mut room, index, &entry).map(|()| index)?,
             (None, _) => self.as_sender(&room, &id)?,
@@ -201,21 +198,12 @@ impl Participant {
         short("signature", &accept.signature)?;
         let mut room = self.room.lock();
         let index = self.own_transfer(&mut room, transfer_id, true)?;
-        self.accept_at(&mut room, index, accept)
-    }
-
-    pub(crate) fn accept_at(
-        &self,
-        room: &mut Room,
-        index: usize,
-        accept: &RoomAccept,
-    ) -> Result<RoomTransfer> {
         let now = room.now().tick;
         let address = |id: &str| room.person(id)?.sockets.last()?.browser;
         let ends = address(&room.transfers[index].entry.sender_id).zip(address(&self.id));
         let parts = &room.host.parts;
         // The server cannot look at the first bytes on another way.
-        let may_pass_by = parts.limits.types.allow_all() && room.transfers[index].stored.is_none();
+        let may_pass_by = parts.limits.types.allow_all();
         let is_direct = may_pass_by && ends.is_some_and(|(one, other)| (parts.are_near)(one, other));
         let transfer = &mut room.transfers[index];
         transfer.must_be_alive()?;
@@ -233,7 +221,7 @@ impl Participant {
             transfer.news = Some(News::Accept);
         }
         transfer.touch(now);
-        Ok(announced(room, index))
+        Ok(announced(&mut room, index))
     }
 
     /// Rejects an offer. An offer for all stays for the others.
@@ -251,7 +239,7 @@ impl Participant {
 
     /// Returns the transfer in which this participant receives an offer. For an offer for all, it is made if
     /// there is none, and for one who `accepts` also in place of one that has gone wrong.
-    pub(crate) fn own_transfer(&self, room: &mut Room, transfer_id: &str, accepts: bool) -> Result<usize> {
+    fn own_transfer(&self, room: &mut Room, transfer_id: &str, accepts: bool) -> Result<usize> {
         let index = room.find(&self.id, transfer_id)?;
         let named = &room.transfers[index];
         if named.entry.sender_id == self.id {
@@ -274,12 +262,12 @@ impl Participant {
             }
         }
         offer.must_be_alive()?;
-        if accepts && !earlier.is_some_and(|earlier| room.transfers[earlier].is_running()) {
+        if accepts {
             room.admit(&offer.entry.sender_id)?;
         }
         let entry =
             RoomTransfer { transfer_id: id, receiver_id: Some(self.id.clone()), ..offer.entry.clone() };
-        let new = Transfer::new(entry, offer.files.clone(), offer.stored.clone(), room.now().tick);
+        let new = Transfer::new(entry, offer.files.clone(), room.now().tick);
         if let Some(earlier) = earlier {
             room.transfers.remove(earlier);
         }
@@ -303,8 +291,7 @@ impl Participant {
         Ok(announced(&mut room, index))
     }
 
-    /// Cancels a transfer. The sender can also cancel an offer for all, and with it all its transfers. The
-    /// receiver can also cancel what is still being saved after its last byte.
+    /// Cancels a transfer. The sender can also cancel an offer for all, and with it all its transfers.
     pub fn cancel(&self, transfer_id: &str) -> Result<()> {
         let mut room = self.room.lock();
         let index = room.find(&self.id, transfer_id)?;
@@ -313,7 +300,7 @@ impl Participant {
         }
         let who = if room.transfers[index].entry.sender_id == self.id { "sender" } else { "receiver" };
         for transfer in named(&mut room, index) {
-            if transfer.has_lapsed || (who == "receiver" && transfer.save_task == SaveTask::Running) {
+            if transfer.has_lapsed {
                 transfer.reopen();
             }
             transfer.cancel(Some(format!("the {who} has cancelled it")));

@@ -2,8 +2,6 @@
 //! takes next, so a slow receiver fills no memory and stalls no request of the sender.
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use larder_core::Result;
 use larder_messages::RoomPieces;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -19,13 +17,6 @@ const PIECES_MAX: u64 = 8;
 const READERS_MAX: usize = 4;
 /// The most separate ranges that are remembered as taken.
 const RANGES_MAX: usize = 64;
-
-/// Content that the server has, so that it needs no sender.
-pub trait StoredContent: Send + Sync {
-    /// Returns all bytes of a range, which has at most 1 MiB. An error lets the transfer fail, and its
-    /// message goes to the receiver.
-    fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes>>;
-}
 
 /// The checksums of the content that has passed, for the requests of a receiver who reads it as an archive.
 #[derive(Default)]

@@ -218,7 +218,7 @@ impl Room {
         self.person(participant).ok_or_else(not_joined)?;
         let found = self.index_of(&offer::plain_id(transfer_id));
         let found = found.filter(|index| self.transfers[*index].concerns(participant));
-        found.ok_or_else(no_transfer)
+        found.ok_or_else(|| Error::not_found("the transfer does not exist"))
     }
 
     pub(crate) fn index_of(&self, transfer_id: &str) -> Option<usize> {
@@ -318,7 +318,7 @@ impl Room {
     }
 
     /// Shows the other rooms which users send in this one.
-    pub(crate) fn count_senders(&self) {
+    fn count_senders(&self) {
         let running = self.transfers.iter().filter(|transfer| transfer.is_running());
         let users = running.filter_map(|transfer| self.person(&transfer.entry.sender_id)?.user_name());
         let users: Vec<String> = users.map(str::to_owned).collect();
@@ -350,15 +350,14 @@ impl Room {
             offer.into_iter().for_each(|index| self.transfers[index].touch(now));
         }
         self.update_all();
-        let is_read = self.transfers.iter().any(Transfer::is_read);
-        let has_staying = self.transfers.iter().any(|transfer| transfer.entry.stays && !transfer.has_ended());
-        if is_read || has_staying || self.people.iter().any(|person| !person.sockets.is_empty()) {
+        let is_read = self.transfers.iter().any(|transfer| transfer.relay.has_readers());
+        if is_read || self.people.iter().any(|person| !person.sockets.is_empty()) {
             self.used_at = now;
         }
         is_read || (now.since(self.opened.tick) < LIFETIME && now.since(self.used_at) < EMPTY_MAX)
     }
 
-    /// Returns for how long it has had no socket, no reader, and no offer that stays.
+    /// Returns for how long it has had no socket and no reader.
     pub(crate) fn empty_time(&self) -> Duration {
         self.now().tick.since(self.used_at)
     }
@@ -373,10 +372,6 @@ impl Room {
             self.host.senders.lock().remove(&self.id);
         }
     }
-}
-
-pub(crate) fn no_transfer() -> Error {
-    Error::not_found("the transfer does not exist")
 }
 
 /// Returns true if a transfer runs, or an offer for all can still be accepted.

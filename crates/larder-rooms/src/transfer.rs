@@ -2,15 +2,14 @@
 //! state, as for all transfers. This module turns presence and time into its inputs, and checks no
 //! permission.
 
+use crate::Now;
 use crate::relay::Relay;
-use crate::{Now, StoredContent};
 use larder_core::{Error, Result};
 use larder_messages::{ROOM_NO_ACTIVITY, RoomFile, RoomMessage, RoomStatus, RoomTransfer, time};
 use larder_policy::transfer::{TransferInput, fine_percent_of};
 use larder_policy::{FileTransfer, Tick, TransferMeter, TransferSource, TransferState};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// A transfer is paused once its receiver is gone for this time.
 const RECEIVER_GONE: Duration = Duration::from_secs(5);
@@ -35,16 +34,11 @@ pub(crate) struct Transfer {
     pub(crate) files: Arc<Vec<RoomFile>>,
     /// The memory that the list takes.
     pub(crate) list_bytes: usize,
-    /// The content, if the server has it.
-    pub(crate) stored: Option<Arc<dyn StoredContent>>,
     pub(crate) relay: Relay,
     /// The message that is due, whether or not the status has changed.
     pub(crate) news: Option<News>,
     /// True if a timeout has ended it, and not a person. The same offer then begins it again.
     pub(crate) has_lapsed: bool,
-    pub(crate) save_task: SaveTask,
-    /// Wakes each [`crate::Content`] of it: after each update, and when it is dropped.
-    pub(crate) updates: watch::Sender<()>,
     state: FileTransfer,
     meter: TransferMeter,
     is_rejected: bool,
@@ -73,15 +67,6 @@ pub(crate) enum News {
     Change,
 }
 
-/// The state of the task that saves a transfer for its receiver.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SaveTask {
-    Absent,
-    /// Its [`crate::Content`] exists, perhaps after the last byte or a timeout.
-    Running,
-    Ended,
-}
-
 /// What a transfer waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wait {
@@ -102,23 +87,15 @@ pub(crate) struct Presence {
 
 impl Transfer {
     /// Creates a transfer that is not accepted.
-    pub(crate) fn new(
-        entry: RoomTransfer,
-        files: Arc<Vec<RoomFile>>,
-        stored: Option<Arc<dyn StoredContent>>,
-        now: Tick,
-    ) -> Self {
+    pub(crate) fn new(entry: RoomTransfer, files: Arc<Vec<RoomFile>>, now: Tick) -> Self {
         Self {
-            state: FileTransfer::new(entry.file_size, vec![source_of(&entry, stored.is_some())]),
+            state: FileTransfer::new(entry.file_size, vec![source_of(&entry)]),
             entry,
             list_bytes: crate::offer::list_bytes(&files),
             files,
-            stored,
             relay: Relay::default(),
             news: Some(News::Offer),
             has_lapsed: false,
-            save_task: SaveTask::Absent,
-            updates: watch::Sender::new(()),
             meter: TransferMeter::new(now, 0),
             is_rejected: false,
             is_receiver_away: false,
@@ -152,7 +129,6 @@ impl Transfer {
     /// Returns true if it counts towards the limits. One whose receiver is gone holds nothing.
     pub(crate) fn is_running(&self) -> bool {
         self.relay.has_readers()
-            || self.save_task == SaveTask::Running
             || (self.entry.receiver_id.is_some() && !self.has_ended() && !self.is_receiver_away)
     }
 
@@ -200,24 +176,7 @@ impl Transfer {
     }
 
     fn is_sender_away(&self) -> bool {
-        self.sender_left_at.is_some() && self.stored.is_none() && !self.has_ended()
-    }
-
-    /// Returns true if the hash of the content has still to come. Larder's own senders, which sign, name it
-    /// after the offer. Others may name none, and the server verifies what it reads itself.
-    ///
-    /// # Errors
-    /// `Conflict` if the transfer has gone wrong, or the hash will not come any more.
-    pub(crate) fn awaits_hash(&self, now: Tick) -> Result<bool> {
-        self.must_be_alive()?;
-        if self.entry.file_hash.is_some() || self.entry.signature.is_none() || self.stored.is_some() {
-            return Ok(false);
-        }
-        let has_left = self.sender_left_at.is_some_and(|at| now.since(at) >= SENDER_GONE);
-        if has_left || now.since(self.since) >= EXPIRY {
-            return Err(Error::conflict("the sender has not named the hash of the content"));
-        }
-        Ok(true)
+        self.sender_left_at.is_some() && !self.has_ended()
     }
 
     /// Notes activity.
@@ -300,12 +259,6 @@ impl Transfer {
         }
     }
 
-    /// Returns true if content is read, or is saved after its last byte.
-    pub(crate) fn is_read(&self) -> bool {
-        self.relay.has_readers()
-            || (self.save_task == SaveTask::Running && self.status() == RoomStatus::Completed)
-    }
-
     /// Begins again after a timeout. A receiver who has accepted it only has to request content.
     pub(crate) fn revive(&mut self, now: Tick) {
         self.reset_state();
@@ -324,7 +277,7 @@ impl Transfer {
 
     fn reset_state(&mut self) {
         let done_bytes = self.state.done_bytes();
-        let source = source_of(&self.entry, self.stored.is_some());
+        let source = source_of(&self.entry);
         self.state = FileTransfer::new(self.entry.file_size, vec![source]);
         self.state.restore_progress(done_bytes);
     }
@@ -336,16 +289,14 @@ impl Transfer {
 
     /// Follows the presence of both ends and the time. Returns the pieces to request from the sender.
     pub(crate) fn update(&mut self, present: Presence, now: Now) -> Vec<u64> {
-        // It fails if none waits.
-        let _ = self.updates.send(());
-        self.follow_sender(present.sender || self.entry.stays, now.tick);
+        self.follow_sender(present.sender, now.tick);
         self.follow_receiver(present.receiver, now.tick);
         self.follow_time(now.tick);
         if self.has_ended() && self.entry.completed_at.is_none() {
             self.entry.completed_at = Some(time::rfc3339(now.time));
         }
         self.relay.plan(self.entry.pieces());
-        if !present.sender || self.stored.is_some() || self.status() == RoomStatus::Paused {
+        if !present.sender || self.status() == RoomStatus::Paused {
             return Vec::new();
         }
         if now.tick.since(self.since.max(self.requested_at)) >= REQUEST_AGAIN {
@@ -359,8 +310,8 @@ impl Transfer {
     }
 
     fn follow_sender(&mut self, is_there: bool, now: Tick) {
-        if self.stored.is_none() && is_there == self.sender_left_at.is_some() {
-            let source = source_of(&self.entry, false);
+        if is_there == self.sender_left_at.is_some() {
+            let source = source_of(&self.entry);
             self.apply(if is_there { TransferInput::Online(source) } else { TransferInput::Offline(source) });
         }
         if is_there {
@@ -393,7 +344,7 @@ impl Transfer {
         // On the direct path, the last byte counts only after the check, which may take minutes.
         let awaits_check =
             self.entry.direct && !self.has_read && self.state.done_bytes() + 1 == self.entry.file_size;
-        let wait = if is_over || (self.entry.stays && !self.entry.accepted) {
+        let wait = if is_over {
             Wait::Other
         } else if !self.entry.accepted || self.status() == RoomStatus::Paused || awaits_check {
             Wait::Person
@@ -447,6 +398,6 @@ impl Transfer {
     }
 }
 
-fn source_of(entry: &RoomTransfer, is_stored: bool) -> TransferSource {
-    if is_stored { TransferSource::Server } else { TransferSource::Device(entry.sender_id.clone()) }
+fn source_of(entry: &RoomTransfer) -> TransferSource {
+    TransferSource::Device(entry.sender_id.clone())
 }

@@ -215,12 +215,9 @@ fn several_paths_arrive_in_one_folder_without_links() {
     let arrived = described(&world.ben.path("in/empty and 1 more"), |_| String::new());
     assert_eq!(Vec::from_iter(arrived.keys()), ["empty", "notes", "notes/a"].map(Path::new));
     assert_eq!(sender.process.ended().code(), Some(1), "something was left out");
-    for (arguments, code, why) in [
-        (&["./missing"][..], 1, "No such file"),
-        (&["missing"], 1, "is not on this machine"),
-        (&["empty", "./empty"], 2, "two of the paths"),
-        (&["empty", "--stay"], 2, "in the drive"),
-    ] {
+    for (arguments, code, why) in
+        [(&["./missing"][..], 1, "No such file"), (&["empty", "./empty"], 2, "two of the paths")]
+    {
         let refused = process::run(without_drive(&world.anna, &["send"]).args(arguments), LIMIT_S);
         assert!(refused.code() == code && refused.stderr.contains(why), "{refused}");
     }
@@ -281,48 +278,25 @@ fn the_limits_of_a_device_apply_to_what_it_sends() {
 }
 
 #[test]
-fn what_is_in_the_drive_is_sent_without_an_upload() {
-    let world = World::new();
-    let content = fs::read(world.file("film.mkv", LENGTH)).expect("the file is read");
-    world.server.client().ok("PUT", "/dav/home/film.mkv", &[], &content);
-    let sender = world.send(&["home/film.mkv"]);
-    let running = world.receive_half(&sender);
-    running.kill();
-    running.finish(LIMIT_S);
-    world.down.pause_at(None);
-    let received_bytes = last_event(world.receive(&sender))["received_bytes"].as_u64();
-    assert!(received_bytes < Some(LENGTH as u64 * 3 / 4), "{received_bytes:?}");
-    assert_eq!(sender.next("accepted")["encrypted"], false);
-    sender.succeeds();
-    world.assert_arrived("film.mkv");
-    assert!(world.up.sent() < MIB as u64);
-
-    // On the machine of the server, the command has an app password, with which the offer must not end.
-    let offered = world.home.json(&["send", "home/film.mkv", "--stay"], LIMIT_S);
-    let link = offered["link"].as_str().expect("there is a link");
-    process::run(&mut without_drive(&world.ben, &["receive", link, "later"]), LIMIT_S).ok();
-    assert!(fs::read(world.ben.path("later/film.mkv")).expect("the file is read") == content);
-}
-
-#[test]
-fn a_path_in_a_mount_is_offered_from_the_drive() {
+fn a_folder_in_a_mount_is_sent_like_any_other() {
     let Some(world) = world::World::new() else { return };
-    let anna = world.device();
-    fs::create_dir(anna.path("trip")).expect("the folder is created");
-    anna.write("trip/letter", b"dear Ben");
+    let [anna, other] = [world.device(), world.device()];
+    fs::create_dir(other.path("trip")).expect("the folder is created");
+    other.write("trip/remote", b"not downloaded yet");
+    other.push();
+    assert!(soon(|| anna.path("trip/remote").exists()));
+    anna.place.run(&["pause", "--up"], LIMIT_S).ok();
+    anna.write("trip/local", b"not uploaded yet");
+
+    let sender = Sender::start(&mut without_drive(&anna.place, &["send", "mount/trip"]));
+    // Uploading a file after it was offered must not count as a change to the file.
+    anna.place.run(&["resume"], LIMIT_S).ok();
     anna.push();
     let ben = Place::new();
-    for (arguments, source, name) in [(&[][..], "server", "trip"), (&["--from-here"], "sender", "trip (2)")] {
-        let sender = Sender::start(without_drive(&anna.place, &["send", "mount/trip"]).args(arguments));
-        assert_eq!(sender.field("source"), source);
-        process::run(&mut without_drive(&ben, &["receive", sender.field("link")]), LIMIT_S).ok();
-        assert_eq!(fs::read(ben.path(name).join("letter")).expect("the file is read"), b"dear Ben");
-        sender.succeeds();
-    }
-    anna.place.run(&["pause", "--up"], LIMIT_S).ok();
-    anna.write("trip/letter", b"newer");
-    let sender = Sender::start(&mut without_drive(&anna.place, &["send", "mount/trip"]));
-    assert_eq!(sender.field("source"), "sender", "the server has an older version");
-    drop(sender);
-    world.end(vec![anna]);
+    process::run(&mut without_drive(&ben, &["receive", sender.field("link")]), LIMIT_S).ok();
+    let read = |name| fs::read_to_string(ben.path("trip").join(name)).expect("the file is read");
+    assert_eq!(["local", "remote"].map(read), ["not uploaded yet", "not downloaded yet"]);
+    assert_eq!(sender.next("accepted")["encrypted"], true);
+    sender.succeeds();
+    world.end(vec![anna, other]);
 }

@@ -79,8 +79,6 @@ impl fmt::Display for RoomCode {
 pub(super) enum Statement<'a> {
     /// This is its description.
     Offer { name: &'a str, size_bytes: u64, chunk_bytes: u32, is_sealed: bool, files: &'a [RoomFile] },
-    /// The server describes it, and sends it from the drive.
-    Drive,
     /// Its content has this hash.
     Hash(&'a str),
     /// It is accepted, with or without seals.
@@ -151,7 +149,6 @@ pub(super) fn digest(key: &[u8; 32], offer_id: &str, statement: Statement<'_>) -
                 add(&[path, &size.to_string(), &modified, flag(*executable)]);
             }
         }
-        Statement::Drive => add(&["drive", offer_id]),
         Statement::Hash(hash) => add(&["hash", offer_id, hash]),
         Statement::Accept { is_sealed } => add(&["accept", offer_id, flag(is_sealed)]),
         Statement::Receipt => add(&["receipt", offer_id]),
@@ -218,7 +215,6 @@ mod tests {
         for (end, statement) in [
             ("5:65536,1:0,", offer("grüße.txt", false, &[])),
             ("1:0,0:,1:0,", offer("trip", true, files)),
-            ("drive,32:ID,", Statement::Drive),
             ("HASH,", Statement::Hash(&blake3::hash(b"hello").to_string())),
             ("accept,32:ID,1:0,", Statement::Accept { is_sealed: false }),
             ("accept,32:ID,1:1,", Statement::Accept { is_sealed: true }),

@@ -19,4 +19,4 @@ pub use code::RoomCode;
 pub use outgoing::SentFiles;
 pub use participant::{RoomEvent, RoomSettings};
 pub use receiver::receive;
-pub use sender::{OfferSource, SendOptions, send};
+pub use sender::{SendOptions, send};

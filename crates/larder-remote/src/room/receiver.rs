@@ -16,7 +16,7 @@ use futures_util::future::maybe_done;
 use http::{Method, StatusCode, header};
 use larder_core::{Error, ErrorKind, Result};
 use larder_messages::{
-    ROOM_PIECE_MAX_BYTES, RoomAccept, RoomFile, RoomFiles, RoomReport, RoomSource, RoomStatus, RoomTransfer,
+    ROOM_PIECE_MAX_BYTES, RoomAccept, RoomFile, RoomFiles, RoomReport, RoomStatus, RoomTransfer,
 };
 use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
@@ -98,10 +98,8 @@ struct Arrival {
 struct Offer {
     entry: RoomTransfer,
     files: Vec<RoomFile>,
-    /// Its sender signs the hash. Otherwise that is the server's word.
+    /// Its sender signs, so a signed hash will follow. Programs that sign nothing may send no hash.
     is_signed: bool,
-    /// A hash will follow. Programs that sign nothing may send none.
-    gets_hash: bool,
     /// Stands for the description and the content.
     mark: String,
 }
@@ -125,7 +123,7 @@ impl Receiver<'_> {
         let stored =
             RoomEvent::Stored { path: &path.expect("it has its name"), transfer: &transfer, received_bytes };
         (self.room.settings.notify)(stored);
-        if self.room.client.unless_ended(self.send_receipt(&transfer)).await.is_err() && !transfer.stays {
+        if self.room.client.unless_ended(self.send_receipt(&transfer)).await.is_err() {
             // The files are safe. Without the receipt, only the sender waits for nothing.
             let _ = timeout(RECEIPT_WAIT, self.room.stay(&|_| self.work(true).boxed_local())).await;
         }
@@ -177,7 +175,7 @@ impl Receiver<'_> {
                 && offer.receiver_id.as_ref().is_none_or(|receiver| *receiver == view.own_id)
                 && !has_failed(offer)
                 && !offer.verified
-                && (offer.source == RoomSource::Server || view.is_online(&offer.sender_id))
+                && view.is_online(&offer.sender_id)
                 && begun.as_ref().is_none_or(|begun| begun.filename == offer.filename)
                 && !self.done.borrow().contains(id_mark(offer))
         });
@@ -209,10 +207,8 @@ impl Receiver<'_> {
             is_sealed: entry.offer_sealed,
             files: &files,
         };
-        let signs =
-            |statement| self.room.keys.is_signed(&entry.offer_id, statement, entry.signature.as_deref());
-        let is_signed = signs(description);
-        if !is_signed && !signs(Statement::Drive) && !self.room.settings.is_plain {
+        let is_signed = self.room.keys.is_signed(&entry.offer_id, description, entry.signature.as_deref());
+        if !is_signed && !self.room.settings.is_plain {
             let what = format!("the offer of {:?} is not signed with the code", entry.filename);
             let advice = "the server may have changed it; if the sender's program signs nothing, add --plain";
             return Err(Error::denied(what).advise(advice));
@@ -221,10 +217,9 @@ impl Receiver<'_> {
             return Err(changed_on_the_way("the offer has chunks of an impossible size".to_owned()));
         }
         // Without a hash, nothing would show that the parts of two offers do not fit.
-        let gets_hash = is_signed || entry.source == RoomSource::Server;
-        let id = if gets_hash { id_mark(&entry) } else { &entry.offer_id };
+        let id = if is_signed { id_mark(&entry) } else { &entry.offer_id };
         let mark = digest(&[0; 32], id, description).to_hex()[..2 * MARK_DIGITS].to_owned();
-        Ok(Offer { entry, files, is_signed, gets_hash, mark })
+        Ok(Offer { entry, files, is_signed, mark })
     }
 
     /// Returns the place for an offer, with what has arrived of it before.
@@ -237,7 +232,7 @@ impl Receiver<'_> {
         let contents = Contents::new(filename, *file_size, offer.files.clone());
         let contents = contents.map_err(|error| error.about("the offer is refused"))?;
         let mut incoming = Incoming::open(self.dir, contents, &offer.mark)?;
-        if !offer.gets_hash {
+        if !offer.is_signed {
             // After a power failure, its bytes may be wrong.
             incoming.clear()?;
         }
@@ -310,15 +305,13 @@ impl Receiver<'_> {
 
     /// Returns the hash that the content must have. It may come after the last piece.
     async fn hash(&self, offer: &Offer, id: &str) -> Result<Option<String>> {
-        if !offer.gets_hash {
+        if !offer.is_signed {
             return Ok(self.room.view.borrow().transfer(id).and_then(|transfer| transfer.file_hash.clone()));
         }
         let hashed = self.room.until(|view| view.transfer(id).filter(|now| now.file_hash.is_some()).cloned());
         let RoomTransfer { file_hash, hash_signature, .. } = hashed.await;
         let statement = Statement::Hash(file_hash.as_deref().unwrap_or_default());
-        if offer.is_signed
-            && !self.room.keys.is_signed(&offer.entry.offer_id, statement, hash_signature.as_deref())
-        {
+        if !self.room.keys.is_signed(&offer.entry.offer_id, statement, hash_signature.as_deref()) {
             return Err(changed_on_the_way("the hash is not signed with the code".to_owned()));
         }
         Ok(file_hash)

@@ -30,21 +30,6 @@ const NUMBERS_MAX: u32 = 20;
 /// The digits at the start of an offer's id that stand for its content. The others are random.
 pub(super) const MARK_DIGITS: usize = 16;
 
-/// Where the content of an offer is.
-pub enum OfferSource {
-    /// On this machine.
-    Files(Arc<SentFiles>),
-    /// At the server, which sends it.
-    Drive {
-        /// Name or id of the project.
-        project: String,
-        /// Path in the project.
-        path: String,
-        /// The offer stays when the sender leaves, which it does at once.
-        stays: bool,
-    },
-}
-
 /// Options of a sender.
 pub struct SendOptions {
     /// The room to use; `None` for a new one.
@@ -55,7 +40,7 @@ pub struct SendOptions {
     pub keeps: bool,
 }
 
-/// Offers `source`, and returns when a receiver has everything.
+/// Offers `content`, and returns when a receiver has everything.
 ///
 /// # Errors
 /// `Conflict` if a file changes; `Denied` for a wrong code; `Unavailable` if the server cannot be reached at
@@ -64,14 +49,10 @@ pub struct SendOptions {
 pub fn send(
     client: &ApiClient,
     settings: RoomSettings<'_>,
-    source: OfferSource,
+    content: SentFiles,
     options: SendOptions,
 ) -> Result<()> {
-    let identity = match &source {
-        OfferSource::Files(content) => content.identity(),
-        OfferSource::Drive { project, path, .. } => blake3::hash(format!("{project}/{path}").as_bytes()),
-    };
-    let mark = identity.to_hex()[..MARK_DIGITS].to_owned();
+    let mark = content.identity().to_hex()[..MARK_DIGITS].to_owned();
     let purpose = [mark.as_bytes(), &[settings.is_plain.into()]].concat();
     run(Box::pin(async {
         let mut room = match &options.code {
@@ -81,7 +62,7 @@ pub fn send(
         room.opens = options.may_open;
         let sender = Sender {
             room,
-            source,
+            content: Arc::new(content),
             options,
             mark,
             offers: RefCell::default(),
@@ -116,7 +97,7 @@ async fn new_room<'a>(
 
 struct Sender<'a> {
     room: Participant<'a>,
-    source: OfferSource,
+    content: Arc<SentFiles>,
     options: SendOptions,
     mark: String,
     /// The ids under which the content was offered, oldest first.
@@ -144,16 +125,15 @@ struct Piece {
 impl Sender<'_> {
     async fn work(&self, requests: mpsc::Receiver<PieceRequest>) -> Result<()> {
         self.adopt();
-        let OfferSource::Files(content) = &self.source else { return self.manage().await };
         tokio::select! {
             done = self.manage() => done,
-            failed = self.serve(content, requests) => failed,
-            failed = self.publish_hash(content) => failed,
+            failed = self.serve(requests) => failed,
+            failed = self.publish_hash() => failed,
         }
     }
 
     fn statement(&self) -> Statement<'_> {
-        let OfferSource::Files(content) = &self.source else { return Statement::Drive };
+        let content = &self.content;
         Statement::Offer {
             name: &content.name,
             size_bytes: content.size_bytes(),
@@ -212,19 +192,12 @@ impl Sender<'_> {
             if !self.is_announced.replace(true) {
                 (self.room.settings.notify)(RoomEvent::Offered { code: &self.room.code, offer });
             }
-            if self.stays() {
-                return Ok(());
-            }
             match running.or_else(|| own.iter().find(|transfer| self.is_open(transfer))) {
                 Some(transfer) => self.room.show_transfer(&self.room.view.borrow(), transfer),
                 None => self.room.show("Waiting for a receiver".to_owned(), 0, 0),
             }
             changes.changed().await.expect("the participant has the other end");
         }
-    }
-
-    fn stays(&self) -> bool {
-        matches!(self.source, OfferSource::Drive { stays: true, .. })
     }
 
     /// Makes the offer, under its last id if it can: then the download of a browser goes on, too.
@@ -248,25 +221,16 @@ impl Sender<'_> {
 
     /// Returns false if the offer with this id has ended for good.
     async fn offer_as(&self, id: &str) -> Result<bool> {
-        let mut offer = RoomOffer {
+        let offer = RoomOffer {
             transfer_id: Some(id.to_owned()),
+            filename: self.content.name.clone(),
+            file_size: self.content.size_bytes(),
+            files: self.content.files.clone(),
+            sealed: !self.room.settings.is_plain,
             chunk_size: Some(ROOM_CHUNK_BYTES),
             signature: Some(self.room.keys.sign(id, self.statement())),
             ..RoomOffer::default()
         };
-        match &self.source {
-            OfferSource::Files(content) => {
-                offer.filename.clone_from(&content.name);
-                offer.file_size = content.size_bytes();
-                offer.sealed = !self.room.settings.is_plain;
-                offer.files.clone_from(&content.files);
-            }
-            OfferSource::Drive { project, path, stays } => {
-                offer.project = Some(project.clone());
-                offer.path = Some(path.clone());
-                offer.stays = *stays;
-            }
-        }
         match self.room.call(Method::POST, "/file-transfer/offer", json(&offer)).await {
             Ok(offer) if has_failed(&offer) => Ok(false),
             Ok(_) => self.room.announced(id).await.map(|_| true),
@@ -322,7 +286,7 @@ impl Sender<'_> {
 
     /// Returns true if the receiver has the code, and the pieces are sealed if both ends have said so.
     fn may_send(&self, transfer: &RoomTransfer) -> bool {
-        if self.room.settings.is_plain || matches!(self.source, OfferSource::Drive { .. }) {
+        if self.room.settings.is_plain {
             return !transfer.sealed;
         }
         self.is_accept_signed(transfer) && transfer.sealed == transfer.accept_sealed
@@ -350,13 +314,9 @@ impl Sender<'_> {
     }
 
     /// Reads the requested pieces in their order, and sends several at a time.
-    async fn serve(
-        &self,
-        content: &Arc<SentFiles>,
-        mut requests: mpsc::Receiver<PieceRequest>,
-    ) -> Result<()> {
-        let pieces = stream::poll_fn(|context| requests.poll_recv(context))
-            .then(|request| self.read(content, request));
+    async fn serve(&self, mut requests: mpsc::Receiver<PieceRequest>) -> Result<()> {
+        let pieces =
+            stream::poll_fn(|context| requests.poll_recv(context)).then(|request| self.read(request));
         pieces
             .try_for_each_concurrent(PIECES_AT_ONCE, async |piece| {
                 let Some(Piece { path, body, digest }) = piece else { return Ok(()) };
@@ -376,17 +336,18 @@ impl Sender<'_> {
     }
 
     /// Returns a piece, unless the server has no right to it.
-    async fn read(&self, content: &Arc<SentFiles>, request: PieceRequest) -> Result<Option<Piece>> {
+    async fn read(&self, request: PieceRequest) -> Result<Option<Piece>> {
         let PieceRequest { transfer_id, first_chunk } = request;
         let Some(transfer) = self.room.view.borrow().transfer(&transfer_id).cloned() else { return Ok(None) };
         let sealed = transfer.sealed;
-        let pieces = RoomPieces { file_size: content.size_bytes(), chunk_size: ROOM_CHUNK_BYTES, sealed };
+        let pieces =
+            RoomPieces { file_size: self.content.size_bytes(), chunk_size: ROOM_CHUNK_BYTES, sealed };
         let range = pieces.plain_range(first_chunk / pieces.chunks());
         let is_piece = first_chunk.is_multiple_of(pieces.chunks()) && !range.is_empty();
         if !is_piece || !self.offers.borrow().contains(&transfer.offer_id) || !self.may_send(&transfer) {
             return Ok(None);
         }
-        let content = content.clone();
+        let content = self.content.clone();
         let keys = self.room.keys.clone();
         let random = self.room.settings.random;
         let read = on_disk(move || {
@@ -409,7 +370,8 @@ impl Sender<'_> {
     }
 
     /// Hashes what receivers have skipped, and gives the hash to each offer once it is known.
-    async fn publish_hash(&self, content: &Arc<SentFiles>) -> Result<()> {
+    async fn publish_hash(&self) -> Result<()> {
+        let content = &self.content;
         let mut changes = self.room.view.subscribe();
         let mut published = HashSet::new();
         loop {
@@ -447,9 +409,6 @@ impl Sender<'_> {
 
     /// Ends the transfers and the offer. Also ends a room that it has made, if that has no other use.
     async fn leave(&self, error: Option<&Error>) {
-        if self.stays() && error.is_none() {
-            return;
-        }
         let own = self.own(&self.room.view.borrow());
         let why = match error.map(Error::kind) {
             Some(ErrorKind::Conflict) => Some("a file has changed while it was sent"),

@@ -1,13 +1,10 @@
 //! Rooms: their calls, and how a request shows its participant. `larder-rooms` decides everything about them.
-//! `content` moves the bytes, and `socket` the messages. `stored` offers files of a project, `saved` accepts
-//! files into one, and `zipped` gives several files to a browser.
+//! `content` moves the bytes, and `socket` the messages. `zipped` gives several files to a browser.
 //!
 //! These calls take no Idempotency-Key: clients choose the ids, so a repetition does nothing twice.
 
 pub(crate) mod content;
-mod saved;
 pub(crate) mod socket;
-mod stored;
 mod zipped;
 
 use crate::Rest;
@@ -19,14 +16,13 @@ use http::StatusCode;
 use larder_api::{Api, Failure, answer};
 use larder_core::{Error, ErrorKind, Result};
 use larder_gate::AccountCheck;
-use larder_messages::{RoomAccept, RoomFile, RoomOffer, RoomReject, RoomTransfer, RoomTransfers};
+use larder_messages::{RoomFile, RoomOffer, RoomReject, RoomTransfer, RoomTransfers};
 use larder_policy::Tick;
 use larder_rooms::{Now, RoomLimits, RoomParts, RoomUser, Rooms, SWEEP_PAUSE};
 use larder_team::Caller;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::sync::{Arc, Once};
-use stored::ProjectUser;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -74,15 +70,12 @@ fn served(call: &ApiCall) -> Result<&ServedRooms> {
     Ok(&rest.0.rooms)
 }
 
-/// Returns a caller as a room knows it. A device that is removed loses its place. A browser that logs out
-/// keeps it, so that the offers that stay do.
+/// Returns a caller as a room knows it. The caller loses its place, and the rooms that it opened end, as soon
+/// as its session, device or app password is revoked.
 fn user_of(call: &ApiCall, caller: &Caller) -> RoomUser {
     let team = call.team.clone();
     let same = caller.clone();
-    let check = AccountCheck::new(move || match same.session() {
-        Some(_) => team.callers().is_active(&same.user),
-        None => team.callers().is_current(&same),
-    });
+    let check = AccountCheck::new(move || team.callers().is_current(&same));
     RoomUser { name: caller.user.clone(), check }
 }
 
@@ -142,32 +135,14 @@ pub(crate) fn offer(streamed: StreamedCall) -> PendingAnswer {
     })
 }
 
-/// Makes an offer that came as a call or as a message. May block.
+/// Makes an offer. Checking a long list of files takes a while, so this runs on a worker thread.
 fn offered(call: &ApiCall, offer: RoomOffer) -> Result<RoomTransfer, Failure> {
-    match offer.project.clone() {
-        Some(project) => project_user(call)?.offer(&project, offer),
-        None => participant(call)?.offer(offer, None).map_err(refused),
-    }
-}
-
-fn project_user(call: &ApiCall) -> Result<ProjectUser<'_>, Failure> {
-    let participant = participant(call)?;
-    let by = call.by()?;
-    let rest = call.api.as_ref().ok_or_else(|| Error::unsupported("rooms need an HTTP connection"))?;
-    let lane = rest.0.api.lane(by).with_account_check(user_of(call, by).check);
-    Ok(ProjectUser { team: &call.team, by, participant, lane })
+    participant(call)?.offer(offer).map_err(refused)
 }
 
 pub(crate) fn accept(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&accepted(call, call.param("transfer_id"), &call.json()?)?))
-}
-
-/// Accepts an offer, by a call or by a message. May block.
-fn accepted(call: &ApiCall, transfer_id: &str, accept: &RoomAccept) -> Result<RoomTransfer, Failure> {
-    match &accept.project {
-        Some(project) => project_user(call)?.accept(project, transfer_id, accept),
-        None => participant(call)?.accept(transfer_id, accept).map_err(refused),
-    }
+    let accept = call.json()?;
+    shown(participant(call)?.accept(call.param("transfer_id"), &accept))
 }
 
 pub(crate) fn reject(call: &ApiCall) -> Outcome {

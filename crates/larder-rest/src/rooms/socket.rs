@@ -1,6 +1,6 @@
 //! The WebSocket of a participant. A message that is refused gets an answer, and the socket stays open.
 
-use super::{accepted, offered, participant, refused, served};
+use super::{participant, refused, served};
 use crate::call::{ApiCall, json};
 use http::{Response, request};
 use larder_api::news::{End, Received, Socket, Upgrade, needs_socket};
@@ -86,8 +86,8 @@ fn carry_out(call: &ApiCall, message: &ParticipantMessage, text: &[u8]) -> Resul
     let from = participant(call)?;
     let id = message.transfer_id.as_deref().unwrap_or_default();
     let done = match message.kind.as_str() {
-        "FILE_SHARE_OFFER" => return offered(call, json(text)?).map(drop),
-        "FILE_SHARE_ACCEPT" => return accepted(call, id, &json(text)?).map(drop),
+        "FILE_SHARE_OFFER" => from.offer(json(text)?).map(drop),
+        "FILE_SHARE_ACCEPT" => from.accept(id, &json(text)?).map(drop),
         "FILE_SHARE_REJECT" => from.reject(id, json::<RoomReject>(text)?.reason.as_deref()).map(drop),
         "FILE_SHARE_PROGRESS" => from.report(id, &json(text)?).map(drop),
         // The server knows better than the sender when the receiver has everything.

@@ -28,7 +28,7 @@ fn a_user_sends_five_at_a_time_and_a_room_has_ten() {
     let cleo = server.join(ROOM, None, None);
     let to = |id: &str| RoomOffer { receiver_id: Some(id.to_owned()), ..offer_of(5) };
     let of_anna = [(); 5].map(|()| anna.offer(to(&ben.id)));
-    assert_eq!(kind(anna.acts.offer(to(&ben.id), None)), RateLimited);
+    assert_eq!(kind(anna.acts.offer(to(&ben.id))), RateLimited);
 
     server.open("other", user("dora")).expect("the room opens");
     let [elsewhere, guest] = [Some(user("anna")), None].map(|user| server.join("other", user, None));
@@ -36,7 +36,7 @@ fn a_user_sends_five_at_a_time_and_a_room_has_ten() {
     assert_eq!(kind(guest.acts.accept(&for_all, &RoomAccept::default())), RateLimited);
 
     (0..5).for_each(|_| drop(ben.offer(to(&anna.id))));
-    assert_eq!(kind(cleo.acts.offer(to(&ben.id), None)), RateLimited);
+    assert_eq!(kind(cleo.acts.offer(to(&ben.id))), RateLimited);
     // One whose receiver is gone gives its place to another.
     drop(ben.read_from(&ben.accept(&of_anna[0]), 0));
     server.pass_s(5);
@@ -72,7 +72,7 @@ fn the_folders_that_paths_imply_are_bounded() {
     let (_server, anna, _) = Server::with_two(RoomLimits::default());
     let offer = |count: usize, below: &str| {
         let file = |number| RoomFile { path: format!("{number}/{below}"), ..RoomFile::default() };
-        anna.acts.offer(RoomOffer { files: (0..count).map(file).collect(), ..offer_of(0) }, None)
+        anna.acts.offer(RoomOffer { files: (0..count).map(file).collect(), ..offer_of(0) })
     };
     assert_eq!(kind(offer(101, &"a/".repeat(2000))), TooLarge);
     offer(100_000, "a/file").expect("each file may have two folders of its own");
@@ -106,25 +106,6 @@ fn a_paused_transfer_has_no_place_without_its_receiver() {
     assert_eq!(ben.acts.set_paused(&first, false).expect("it has the place").status, Pending);
 }
 
-#[test]
-fn what_is_being_saved_counts_until_it_is_cancelled() {
-    let (server, anna, ben) = Server::with_two(RoomLimits { room_transfers: 1, ..Default::default() });
-    // One has all its bytes at once, and a timeout ends the other.
-    for (size_bytes, status) in [(0, Completed), (5, Cancelled)] {
-        let id = ben.accept(&anna.offer(offer_of(size_bytes)));
-        let content = ben.save(&id).expect("it can be saved").expect("it is the first");
-        server.pass_s(30);
-        assert_eq!(ben.status(&id), status);
-        assert_eq!(kind(ben.acts.accept(&anna.offer(offer_of(5)), &RoomAccept::default())), RateLimited);
-        content.must_be_wanted().expect("it goes on");
-        ben.acts.cancel(&id).expect("it can be cancelled");
-        assert_eq!(anna.transfer(&id).error.as_deref(), Some("the receiver has cancelled it"));
-        assert_eq!(kind(content.must_be_wanted()), Conflict);
-        drop(content);
-        assert_eq!(server.rooms.counts().transfers, 0);
-    }
-}
-
 /// Max file size: 500MB (configurable). Chunk Size: 64KB (configurable).
 #[test]
 fn sizes_of_files_and_chunks_can_be_set() {
@@ -135,8 +116,8 @@ fn sizes_of_files_and_chunks_can_be_set() {
         Server::with_two(RoomLimits { file_max_bytes: Some(500 << 20), ..Default::default() });
     assert_eq!(anna.transfer(&anna.offer(offer_of(500 << 20))).chunk_size, 65536);
     anna.offer(folder(&[("a", 500 << 20), ("b", 1)]));
-    assert_eq!(kind(anna.acts.offer(offer_of((500 << 20) + 1), None)), TooLarge);
-    assert_eq!(kind(anna.acts.offer(folder(&[("a", 501 << 20)]), None)), TooLarge);
+    assert_eq!(kind(anna.acts.offer(offer_of((500 << 20) + 1))), TooLarge);
+    assert_eq!(kind(anna.acts.offer(folder(&[("a", 501 << 20)]))), TooLarge);
 }
 
 /// Total bandwidth limit per room
@@ -168,11 +149,8 @@ fn the_transfers_of_a_room_share_its_bandwidth() {
 fn refused_types_pass_neither_by_name_nor_in_disguise() {
     let types = "!application/x-msdownload".parse().expect("the list is valid");
     let (_server, anna, ben) = Server::with_two(RoomLimits { types, ..RoomLimits::default() });
-    assert_eq!(
-        kind(anna.acts.offer(RoomOffer { filename: "a.exe".into(), ..offer_of(5) }, None)),
-        Unsupported
-    );
-    assert_eq!(kind(anna.acts.offer(folder(&[("a/b.exe", 5)]), None)), Unsupported);
+    assert_eq!(kind(anna.acts.offer(RoomOffer { filename: "a.exe".into(), ..offer_of(5) })), Unsupported);
+    assert_eq!(kind(anna.acts.offer(folder(&[("a/b.exe", 5)]))), Unsupported);
     for (offer, file) in [(offer_of(5), b"MZ..."), (folder(&[("a", 2), ("b/", 0), ("c", 3)]), b"..MZ.")] {
         let id = ben.accept(&anna.offer(offer));
         let mut content = ben.read_from(&id, 0);
@@ -185,14 +163,14 @@ fn refused_types_pass_neither_by_name_nor_in_disguise() {
 fn names_that_leave_a_folder_are_refused() {
     let (_server, anna, _) = Server::with_two(RoomLimits::default());
     for name in ["", "..", "../x", "/x", "a\0"] {
-        assert_eq!(kind(anna.acts.offer(RoomOffer { filename: name.into(), ..offer_of(1) }, None)), Invalid);
+        assert_eq!(kind(anna.acts.offer(RoomOffer { filename: name.into(), ..offer_of(1) })), Invalid);
     }
     for path in ["", "/", "../x", "a/../b", "/x", "a//b", "a/./b", "a/"] {
-        assert_eq!(kind(anna.acts.offer(folder(&[(path, 1)]), None)), Invalid, "{path}");
+        assert_eq!(kind(anna.acts.offer(folder(&[(path, 1)]))), Invalid, "{path}");
     }
-    assert_eq!(kind(anna.acts.offer(folder(&[(&"a".repeat(256), 1)]), None)), NameTooLong);
-    assert_eq!(kind(anna.acts.offer(RoomOffer { file_size: 2, ..folder(&[("a", 1)]) }, None)), Invalid);
-    assert_eq!(kind(anna.acts.offer(folder(&vec![("a", 0); 100_001]), None)), TooLarge);
+    assert_eq!(kind(anna.acts.offer(folder(&[(&"a".repeat(256), 1)]))), NameTooLong);
+    assert_eq!(kind(anna.acts.offer(RoomOffer { file_size: 2, ..folder(&[("a", 1)]) })), Invalid);
+    assert_eq!(kind(anna.acts.offer(folder(&vec![("a", 0); 100_001]))), TooLarge);
     assert!(anna.acts.room().transfers.is_empty());
 }
 
@@ -203,7 +181,7 @@ fn no_offer_panics() {
         "files":[{"path":"a/b","size":9007199254740991},{"path":"c/","size":0}],"file_hash":"ab"}"#;
     fuzz(&[valid], |text| {
         let Ok(offer) = serde_json::from_slice(text) else { return };
-        let Ok(offered) = anna.acts.offer(offer, None) else { return };
+        let Ok(offered) = anna.acts.offer(offer) else { return };
         let accept = RoomAccept { sealed: true, ..RoomAccept::default() };
         let own = ben.acts.accept(&offered.transfer_id, &accept).expect("it can be accepted");
         drop(ben.acts.read(&own.transfer_id, own.pieces().content_bytes().saturating_sub(1)..u64::MAX));
@@ -216,12 +194,12 @@ fn no_offer_panics() {
 fn a_room_holds_a_bounded_number_of_everything() {
     let (server, anna, mut ben) = Server::with_two(RoomLimits::default());
     let offers: Vec<String> = (0..100).map(|_| anna.offer(offer_of(1))).collect();
-    assert_eq!(kind(anna.acts.offer(offer_of(1), None)), RateLimited);
+    assert_eq!(kind(anna.acts.offer(offer_of(1))), RateLimited);
     offers[..3].iter().for_each(|id| anna.acts.cancel(id).expect("it can be cancelled"));
     let path = ["a".repeat(255).as_str(); 15].join("/");
     let long = folder(&vec![(path.as_str(), 0); 4000]);
     ben.accept(&anna.offer(long.clone()));
-    assert_eq!(kind(anna.acts.offer(long, None)), RateLimited);
+    assert_eq!(kind(anna.acts.offer(long)), RateLimited);
     assert_eq!(kind(anna.acts.transfer(&offers[0])), NotFound, "the oldest one has given way");
 
     ben.messages();
@@ -247,18 +225,18 @@ fn lists_of_files_are_bounded_across_rooms() {
     let id = first.offer(long.clone());
     guest_of("2", "ben").offer(long.clone());
     let third = guest_of("3", "ben");
-    assert_eq!(kind(third.acts.offer(long.clone(), None)), RateLimited, "the share of one user");
+    assert_eq!(kind(third.acts.offer(long.clone())), RateLimited, "the share of one user");
     for (room, creator) in ["cleo", "dora", "emil"].repeat(2).into_iter().enumerate() {
         guest_of(&format!("other-{room}"), creator).offer(long.clone());
     }
     let last = server.join(ROOM, None, None);
-    assert_eq!(kind(last.acts.offer(long.clone(), None)), RateLimited, "that of the server");
+    assert_eq!(kind(last.acts.offer(long.clone())), RateLimited, "that of the server");
     last.offer(offer_of(5));
     server.join("1", None, None).accept(&id);
 
     let downloaded = first.acts.files(&id).expect("the offer exists");
     server.rooms.end("1");
-    assert_eq!(kind(last.acts.offer(long.clone(), None)), RateLimited, "the list is still in use");
+    assert_eq!(kind(last.acts.offer(long.clone())), RateLimited, "the list is still in use");
     drop(downloaded);
     last.offer(long);
 }
@@ -281,7 +259,7 @@ fn a_participant_who_has_left_gives_way_to_a_new_one() {
     assert_eq!(kind(server.try_join(ROOM, None, None)), RateLimited);
     all[3].socket = None;
     let _new = server.join(ROOM, None, None);
-    assert_eq!(kind(all[3].acts.offer(offer_of(1), None)), NotFound);
+    assert_eq!(kind(all[3].acts.offer(offer_of(1))), NotFound);
 }
 
 #[test]

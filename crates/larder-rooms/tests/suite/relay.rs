@@ -1,18 +1,12 @@
 //! The bytes: any range arrives, and only a few pieces are held.
 
 use crate::support::{PIECE, Server, file_of, kind, offer_of, take};
-use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use larder_core::ErrorKind::Conflict;
-use larder_core::{Error, Result};
 use larder_messages::RoomStatus::{Active, Cancelled, Completed, Failed};
 use larder_messages::{RoomAccept, RoomOffer, RoomReport};
-use larder_rooms::{RoomLimits, StoredContent};
+use larder_rooms::RoomLimits;
 use larder_testkit::Random;
-use std::ops::Range;
-use std::pin::pin;
-use std::sync::Arc;
 
 #[test]
 fn any_ranges_arrive_whatever_readers_and_senders_do() {
@@ -134,70 +128,4 @@ fn sealed_pieces_are_longer_and_empty_files_complete() {
     assert!(!plain.sealed, "both ends have to say so");
     drop(ben.read_from(&plain.transfer_id, 0));
     assert_eq!(anna.status(&plain.transfer_id), Completed);
-}
-
-struct InMemory(Bytes);
-
-impl StoredContent for InMemory {
-    fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes>> {
-        let bytes = self.0.get(range.start as usize..range.end as usize).map(|part| self.0.slice_ref(part));
-        Box::pin(async { bytes.ok_or_else(|| Error::not_found("the file is gone")) })
-    }
-}
-
-#[test]
-fn stored_content_needs_no_sender_if_it_stays() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let file = file_of(2 * PIECE + 1);
-    let stored = Arc::new(InMemory(file.clone().into()));
-    let [stays, leaves, lost] = [(true, 0), (false, 0), (true, 1)].map(|(stays, more)| {
-        let offer = RoomOffer { stays, ..offer_of(file.len() + more) };
-        anna.acts.offer(offer, Some(stored.clone())).expect("the offer is valid").transfer_id
-    });
-    anna.socket = None;
-    server.pass_s(7200);
-    assert_eq!(ben.status(&leaves), Cancelled);
-    assert!(take(&mut ben.read_from(&ben.accept(&stays), 9)).expect("it goes on") == file[9..]);
-    let id = ben.accept(&lost);
-    assert_eq!((kind(take(&mut ben.read_from(&id, 0))), ben.status(&id)), (Conflict, Failed));
-}
-
-#[test]
-fn a_reader_waits_for_a_hash_only_while_it_can_come() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let [unsigned, named, withheld] = [None, Some("a"), Some("b")].map(|signature| {
-        let offer_id = anna.offer(RoomOffer { signature: signature.map(str::to_owned), ..offer_of(5) });
-        (offer_id.clone(), ben.accept(&offer_id))
-    });
-    let mut read = |id: &str| {
-        let mut content = ben.read_from(id, 0);
-        assert_eq!(anna.serve(id, b"hello", &mut content), b"hello");
-        content
-    };
-    let [mut unsigned, mut content, mut withheld] = [&unsigned, &named, &withheld].map(|(_, id)| read(id));
-    assert!(matches!(unsigned.hash().now_or_never(), Some(Ok(None))));
-    let mut hash = pin!(content.hash());
-    assert!((&mut hash).now_or_never().is_none());
-    anna.offer(RoomOffer {
-        transfer_id: Some(named.0),
-        file_hash: Some("ab".into()),
-        ..RoomOffer::default()
-    });
-    assert!(matches!(hash.now_or_never(), Some(Ok(Some(hash))) if hash == "ab"));
-
-    let mut hash = pin!(withheld.hash());
-    server.pass_s(3599);
-    assert!((&mut hash).now_or_never().is_none());
-    server.pass_s(1);
-    assert!(matches!(hash.now_or_never(), Some(Err(_))));
-
-    let id = ben.accept(&anna.offer(RoomOffer { signature: Some("c".into()), ..offer_of(5) }));
-    let mut content = ben.read_from(&id, 0);
-    anna.serve(&id, b"hello", &mut content);
-    anna.socket = None;
-    let mut hash = pin!(content.hash());
-    server.pass_s(119);
-    assert!((&mut hash).now_or_never().is_none());
-    server.pass_s(1);
-    assert!(matches!(hash.now_or_never(), Some(Err(_))));
 }

@@ -130,29 +130,6 @@ fn an_end_that_sleeps_is_waited_for() {
     assert_eq!((ben.status(&direct), ben.transfer(&direct).waiting_for), (Pending, None));
 }
 
-#[test]
-fn the_reader_for_a_project_outlasts_timeouts() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let file = file_of(9 * PIECE);
-    let offer = RoomOffer { transfer_id: Some("ab".repeat(16)), ..offer_of(file.len()) };
-    let id = ben.accept(&anna.offer(offer.clone()));
-    let save = || ben.save(&id).expect("it can be saved");
-    let mut content = save().expect("it is the first");
-    anna.answer(&id, &file);
-    let mut got = take(&mut content).expect("it goes on");
-    anna.socket = None;
-    server.pass_s(120);
-    assert_eq!((ben.status(&id), take(&mut content).ok()), (Cancelled, Some(Vec::new())));
-    anna.connect();
-    anna.offer(offer);
-    assert!(save().is_none(), "nothing is saved twice");
-    got.extend(anna.serve(&id, &file, &mut content));
-    assert!(got == file);
-    assert_eq!(ben.status(&id), Completed);
-    drop(content);
-    assert!(save().is_none(), "a late repetition succeeds, too");
-}
-
 /// Returns the transfer in the last message that a person has got.
 fn last_news(person: &mut Person) -> RoomTransfer {
     let Some(RoomMessage::FileShareProgress { transfer }) = person.messages().pop() else {
@@ -180,38 +157,23 @@ fn a_change_that_keeps_the_status_is_announced() {
 }
 
 #[test]
-fn what_is_downloaded_cannot_also_be_saved() {
-    let (_server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let id = ben.accept(&anna.offer(offer_of(5)));
-    let mut download = ben.read_from(&id, 0);
-    assert_eq!(kind(ben.save(&id)), Conflict);
-    anna.serve(&id, b"hello", &mut download);
-    drop(download);
-    assert_eq!(kind(ben.save(&id)), Conflict);
-    assert!(!anna.transfer(&id).verifies, "the sender would wait for ever");
-}
-
-#[test]
-fn the_reader_for_a_project_ends_with_its_transfer() {
+fn a_timed_out_transfer_can_be_canceled_failed_or_accepted_again() {
     let (server, anna, ben) = Server::with_two(RoomLimits::default());
     let ids = [(); 3].map(|()| ben.accept(&anna.offer(offer_of(5))));
-    let readers = ids.each_ref().map(|id| ben.save(id).ok().flatten().expect("it is the first"));
+    let readers = ids.each_ref().map(|id| ben.read_from(id, 0));
     server.pass_s(30);
-    let [cancelled, failed, replaced] = &ids;
-    ben.acts.cancel(cancelled).expect("it can be cancelled");
-    ben.acts.report(failed, &failure("the quota is full")).expect("it is taken");
+    let [canceled, failed, replaced] = &ids;
+    ben.acts.cancel(canceled).expect("it can be canceled");
+    ben.acts.report(failed, &failure("the disk is full")).expect("the report is accepted");
     ben.accept(replaced);
-    let ends = readers.map(|mut content| (kind(take(&mut content)), content.is_forgotten()));
-    assert_eq!(ends, [(Conflict, false), (Conflict, false), (NotFound, true)]);
-    anna.offer(RoomOffer { transfer_id: Some(ben.transfer(failed).offer_id), ..offer_of(5) });
-    assert_eq!(ben.transfer(failed).error.as_deref(), Some("the quota is full"));
+    assert_eq!(readers.map(|mut content| kind(take(&mut content))), [Conflict; 3]);
 
-    let empty = ben.save(&anna.offer(offer_of(0))).ok().flatten().expect("it is the first");
-    drop((anna, ben));
-    server.pass_s(3600);
-    empty.must_be_wanted().expect("the room waits for it");
-    server.rooms.end(ROOM);
-    assert_eq!(kind(empty.must_be_wanted()), NotFound);
+    // Repeating the offer revives only transfers that are still timed out.
+    for id in &ids {
+        anna.offer(RoomOffer { transfer_id: Some(ben.transfer(id).offer_id), ..offer_of(5) });
+    }
+    assert_eq!(ids.each_ref().map(|id| ben.status(id)), [Cancelled, Failed, Pending]);
+    assert_eq!(ben.transfer(failed).error.as_deref(), Some("the disk is full"));
 }
 
 /// 4. File system full → Fail gracefully, notify user
@@ -358,8 +320,8 @@ fn each_receiver_of_an_offer_for_all_has_its_own_transfer() {
     anna.offer(hash);
     assert_eq!(ben.transfer(&id).file_hash.as_deref(), Some("ab"));
     let same = RoomOffer { transfer_id: Some(offer_id.clone()), ..offer_of(5) };
-    assert_eq!(kind(ben.acts.offer(same.clone(), None)), Exists);
-    assert_eq!(kind(anna.acts.offer(RoomOffer { file_size: 6, ..same.clone() }, None)), Exists);
+    assert_eq!(kind(ben.acts.offer(same.clone())), Exists);
+    assert_eq!(kind(anna.acts.offer(RoomOffer { file_size: 6, ..same.clone() })), Exists);
     anna.acts.cancel(&offer_id).expect("it can be cancelled");
     anna.offer(same);
     assert_eq!([ben.status(&offer_id), ben.status(&id)], [Cancelled; 2], "what a person ends stays ended");

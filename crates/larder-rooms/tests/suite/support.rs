@@ -104,7 +104,7 @@ impl Server {
 
 impl Person {
     pub fn offer(&self, offer: RoomOffer) -> String {
-        self.acts.offer(offer, None).expect("the offer is valid").transfer_id
+        self.acts.offer(offer).expect("the offer is valid").transfer_id
     }
 
     pub fn accept(&self, offer_id: &str) -> String {
@@ -113,11 +113,6 @@ impl Person {
 
     pub fn read_from(&self, id: &str, start: usize) -> Content {
         self.acts.read(id, start as u64..u64::MAX).expect("it can be read")
-    }
-
-    /// Accepts an offer as for a project.
-    pub fn save(&self, id: &str) -> Result<Option<Content>> {
-        self.acts.accept_to_save(id, &RoomAccept::default()).map(|(_, content)| content)
     }
 
     pub fn transfer(&self, id: &str) -> RoomTransfer {

@@ -199,7 +199,12 @@ impl Access {
 
     /// Returns true if the role of a user permits `action` in the project. It is for work that goes on after
     /// the user's request, and whatever becomes of its credentials.
-    pub fn lets_user(&self, user: &str, project: ProjectNumber, action: ProjectAction) -> Result<bool> {
+    pub(crate) fn lets_user(
+        &self,
+        user: &str,
+        project: ProjectNumber,
+        action: ProjectAction,
+    ) -> Result<bool> {
         self.permits(&Caller::operator(user), project, action)
     }
 

@@ -338,11 +338,6 @@ impl Callers {
         self.confirm(caller).unwrap_or(true)
     }
 
-    /// Returns true if `user` can log in, or if the record cannot be read.
-    pub fn is_active(&self, user: &str) -> bool {
-        !matches!(self.identity(user), Ok(None))
-    }
-
     /// Returns the account of `user` if it can log in.
     pub(crate) fn identity(&self, user: &str) -> Result<Option<Identity>> {
         let version = self.records.access_version();

@@ -143,6 +143,15 @@ export const pages = {
   menu: { at: folder, act: command, shows: (page) => page.getByRole("menu") },
   move: { at: folder, act: (page) => command(page, "Move to"), shows: (page) => button(page, "Plans") },
   share: { at: folder, act: (page) => command(page, "Share"), shows: (page) => button(page, "Copy link") },
+  send: {
+    at: folder,
+    act: async (page) => {
+      await button(page, "More for Budget.xlsx").click();
+      await page.getByRole("menuitem", { name: "Send" }).click();
+      await button(page, "Create link").click();
+    },
+    shows: (page) => button(page, "Copy link"),
+  },
   keys: {
     at: folder,
     act: (page) => page.keyboard.press("?"),

@@ -67,6 +67,13 @@ async function assertIsTrip(path) {
   await run("diff", ["-r", trip, path]);
 }
 
+/** Runs `larder receive` as a guest, which verifies the sender's hash. Returns the folder with the files. */
+async function receiveInShell(link) {
+  const into = await mkdtemp(join(folder, "shell-"));
+  await run(program, ["receive", link, into], { env: { HOME: into } });
+  return into;
+}
+
 /** Returns the folder into which a download was unpacked. */
 async function unpacked(download) {
   const into = await mkdtemp(join(folder, "zip-"));
@@ -147,17 +154,16 @@ test("a download waits for a sender whose lid is closed", async (t) => {
 });
 
 if (process.env.LONG)
-  test("a save into a project goes on after it has stalled", async () => {
-    const [sender, saver] = [await member(), await member()];
+  test("a sender repeats its offer after a transfer has stalled", async () => {
+    const sender = await member();
     const release = await holdFrom(sender, 0.4 * filmBytes);
-    await saver.goto(await offer(sender, film));
-    await button(saver, "Save to a project …").click();
-    await button(saver, "Save here").click();
-    await sender.waitForRequest((one) => one.url().endsWith("/offer") && one.postDataJSON().filename, {
-      timeout: 120_000,
-    });
+    const guest = await open(await offer(sender, film));
+    const download = await receive(guest);
+    const isOffer = (answer) => answer.url().endsWith("/offer") && answer.request().postDataJSON().filename;
+    await sender.waitForResponse(isOffer, { timeout: 120_000 });
     release();
-    await shows(saver, "Saved in “home”");
+    const rest = await guest.request.get(download.url(), { headers: { Range: `bytes=${filmBytes - 5}-` } });
+    assert.deepEqual(await rest.body(), (await readFile(film)).subarray(-5));
   });
 
 test("a download goes on by itself after its connection was cut", async (t) => {
@@ -178,15 +184,12 @@ test("a download goes on by itself after its connection was cut", async (t) => {
 
 test("a sender reads its file while the browser collects garbage", async () => {
   const sender = await member();
-  const saver = await member();
-  await saver.goto(await offer(sender, film));
+  const link = await offer(sender, film);
   const debug = await sender.context().newCDPSession(sender);
   // Until the page is closed. A file of some gigabytes meets collections without any help.
   const collect = () => void debug.send("HeapProfiler.collectGarbage").then(collect, () => {});
   collect();
-  await button(saver, "Save to a project …").click();
-  await button(saver, "Save here").click();
-  await shows(saver, "Saved in “home”");
+  await assertIsFilm(join(await receiveInShell(link), "Film.bin"));
 });
 
 test("a guest with a phone gets a folder with one tap", async () => {
@@ -288,32 +291,17 @@ test("a file that changes while it is sent does not arrive", async () => {
   await shows(guest, /Failed|Cancelled/);
 });
 
-test("a guest drops a folder, and a member saves it in a project and sends it on", async () => {
+test("a guest drops a folder, and a member downloads it", async () => {
   const ben = await member(await server.addUser("ben"));
   await button(ben, "Open an empty room").click();
   await shows(ben, "Nothing is offered yet");
   const sender = await open(plain(ben.url()));
   await shows(sender, "Nothing is offered yet");
   await dropOn(sender, trip);
-  await button(ben, "Save to a project …").click();
-  await button(ben, "Save here").click();
-  await shows(ben, "Saved in “home”");
+  await assertIsTrip(await unpacked(await receive(ben)));
   await button(sender, "Stop offering Trip").click();
-  await ben.getByRole("link", { name: "Open the folder" }).click();
-
-  await button(ben, "More for Trip").click();
-  await ben.getByRole("menuitem", { name: "Send" }).click();
-  await ben.getByRole("switch", { name: "It stays there" }).click();
-  await assertAccessible(ben);
-  await button(ben, "Send").click();
-  await shows(ben, "You can close this page");
+  await button(sender, "Stop offering Trip").waitFor({ state: "detached" });
   assertNoFaults(ben);
-  const own = ben.url();
-  assert.equal(await warnsOfLeaving(ben), false);
-  await ben.close();
-  const guest = await open(own);
-  await assertIsTrip(await unpacked(await receive(guest)));
-  assert.equal(await guest.getByRole("alert").count(), 0);
 });
 
 test("a file is left as a link, which works once", async () => {
@@ -351,16 +339,6 @@ test("a shell sends to a browser, and a browser to a shell", async (t) => {
   await assertIsFilm((await receive(guest)).path());
   assert.equal(await guest.getByRole("alert").count(), 0);
   assert.deepEqual(await ended, [0, null]);
-
-  const second = spawn(program, ["send", film], { env: device.env });
-  t.after(() => second.kill());
-  const secondEnded = once(second, "exit");
-  const saver = await member();
-  await saver.goto((await firstLines(second, /#[a-z-]+\s/)).match(/http\S+#[a-z-]+/)[0]);
-  await button(saver, "Save to a project …").click();
-  await button(saver, "Save here").click();
-  await shows(saver, "Saved in “home”");
-  assert.deepEqual(await secondEnded, [0, null]);
 
   const sender = await member();
   const own = await offer(sender, trip, "Send a folder");
@@ -402,20 +380,14 @@ test("an offer to one participant comes back after a restart of the server", asy
 
 test("a hash that got lost is sent again", async () => {
   const sender = await member();
-  await button(sender, "Open an empty room").click();
-  await shows(sender, "Nothing is offered yet");
-  const saver = await member();
-  await saver.goto(sender.url());
-  await sender.getByRole("button", { name: /^Send to / }).click();
-  await chooseBy(sender.getByRole("menuitem", { name: "Send files" }), { ...note, name: "Late.txt" });
-  await button(saver, "Save to a project …").click();
+  const link = await offer(sender, note);
   await sender.route("**/offer", (route) => route.abort());
   const lost = sender.waitForEvent("requestfailed");
-  await button(saver, "Save here").click();
+  const received = receiveInShell(link);
   await Promise.all([lost, shows(sender, "Checking …")]);
-  await button(saver, "Cancel").waitFor();
   await sender.unroute("**/offer");
-  await shows(saver, "Saved in “home”");
+  assert.equal(await readFile(join(await received, "Note.txt"), "utf8"), "hello");
+  await shows(sender, "Has arrived");
 });
 
 test("a room that was ended elsewhere stays ended", async () => {

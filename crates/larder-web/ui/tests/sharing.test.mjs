@@ -1,8 +1,10 @@
 // Links, invitations and stars, as the people on both ends see them.
 
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
 import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, closeByKey, logIn, startBrowser } from "./browser.mjs";
+import { until } from "./device.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna;
@@ -70,6 +72,52 @@ test("a link is made with one click, limited, and ended", async () => {
   assert.equal(gone.status(), 404);
   guest.faults = guest.faults.filter((fault) => !/40[34]/.test(fault));
   [page, guest].forEach(assertNoFaults);
+});
+
+/** Chooses *Send* in a file's menu, and returns the link that was copied. */
+async function send(page, name) {
+  await page.getByRole("button", { name: `More for ${name}` }).click();
+  await page.getByRole("menuitem", { name: "Send" }).click();
+  await page.getByRole("button", { name: "Create link" }).click();
+  await page.getByText("Link copied. It works for one download").waitFor();
+  await page.locator("[aria-label='Copy link']:focus").waitFor();
+  await assertAccessible(page);
+  await closeByKey(page);
+  return copied(page);
+}
+
+test("Send makes a link that works for one download, and keeps the file", async () => {
+  await server.put("contract.txt", "signed");
+  const page = await openHome(anna);
+  const link = await send(page, "contract.txt");
+  const guest = await browser.open(link);
+  const started = guest.waitForEvent("download");
+  await guest.getByRole("link", { name: "contract.txt" }).click();
+  assert.equal(await readFile(await (await started).path(), "utf8"), "signed");
+  await until(async () => (await fetch(link)).ok, false);
+  assert.equal(await (await server.send("GET", "/dav/home/contract.txt")).text(), "signed");
+  assertNoFaults(page);
+});
+
+test("a one-time link is listed and revoked apart from the file's ordinary link", async () => {
+  await server.put("offer.txt");
+  const page = await openHome(anna);
+  const oneTime = await send(page, "offer.txt");
+  await page.getByRole("button", { name: "More for offer.txt" }).click();
+  await page.getByRole("menuitem", { name: "Share" }).click();
+  await page.getByText("a link with a download limit still works").waitFor();
+  await page.getByRole("switch", { checked: false }).click();
+  await page.getByText("Link copied. It ends on").waitFor();
+  const ordinary = await copied(page);
+  await closeByKey(page);
+
+  await page.getByRole("link", { name: "Links I shared" }).click();
+  const row = page.getByRole("listitem").filter({ hasText: "1 download left" });
+  await row.getByRole("button", { name: "Change: offer.txt" }).click();
+  await page.getByRole("switch", { checked: true }).click();
+  await page.getByText("The link no longer works.").waitFor();
+  assert.deepEqual([(await fetch(oneTime)).status, (await fetch(ordinary)).status], [404, 200]);
+  assertNoFaults(page);
 });
 
 test("the button above a list shares what is selected, and else the folder", async () => {

@@ -1,8 +1,8 @@
 //! Rooms of a running server, over real connections.
 
+mod downloads;
 mod person;
 mod plan;
-mod projects;
 
 use crate::support::http::{Client, JSON};
 use crate::support::rates::{self, Transfer};
@@ -203,5 +203,24 @@ fn a_user_who_is_disabled_loses_the_room() {
     let mut guest = Person::join(Client::anonymous(server.address()), "");
     guest.post("offer", json!({ "filename": "a" }));
     server.client().ok("PATCH", "/api/users/dora", &[JSON], br#"{"disabled":true}"#);
+    assert_eq!(guest.next("FILE_SHARE_PROGRESS")["transfer"]["error"], "the room has ended");
+}
+
+#[test]
+fn logging_out_ends_the_rooms_of_that_session() {
+    let place = Place::new();
+    let server = place.start();
+    let password = text(&place.json(&["user", "add", "dora"], 60), "password");
+    let mut browser = Client::anonymous(server.address());
+    let credentials = json!({ "user": "dora", "password": password }).to_string();
+    let login = browser.ok("POST", "/api/auth/login", &[JSON], credentials.as_bytes());
+    let cookie = login.header("set-cookie").and_then(|cookie| cookie.split(';').next());
+    let token = text(&login.json(), "csrf_token");
+    let session = [JSON, ("Cookie", cookie.expect("there is a cookie")), ("X-CSRF-Token", &token)];
+    let room = json!({ "room_id": "room_123", "proof": PROOF }).to_string();
+    browser.ok("POST", "/api/rooms", &session, room.as_bytes());
+    let mut guest = Person::join(Client::anonymous(server.address()), "");
+    guest.post("offer", json!({ "filename": "a" }));
+    browser.ok("POST", "/api/auth/logout", &session, b"");
     assert_eq!(guest.next("FILE_SHARE_PROGRESS")["transfer"]["error"], "the room has ended");
 }

@@ -75,16 +75,34 @@ impl Person {
     pub fn serve(&mut self, file: &[u8]) {
         loop {
             let request = self.next("FILE_SHARE_REQUEST");
-            let [first, chunks] =
-                ["first_chunk", "chunks"].map(|name| request[name].as_u64().expect("a number"));
-            let end = file.len().min(((first + chunks) as usize) << 16);
-            let line = format!("PUT {}/chunks/{first}", text(&request, "transfer_id"));
-            let status = self.send(&line, &[], &file[(first as usize) << 16..end]).status;
-            assert!([204, 409].contains(&status), "{line}: {status}");
-            if end == file.len() && status == 204 {
+            if self.send_piece(&request, file) {
                 return;
             }
         }
+    }
+
+    /// Answers every request for a piece of `file` until the offer is canceled.
+    #[track_caller]
+    pub fn serve_until_canceled(&mut self, file: &[u8]) {
+        loop {
+            let message = self.socket.message();
+            if message["type"] == "FILE_SHARE_REQUEST" {
+                self.send_piece(&message, file);
+            } else if message["transfer"]["status"] == "cancelled" {
+                return;
+            }
+        }
+    }
+
+    /// Answers one request. Returns true if the server accepted the piece and it was the last one of `file`.
+    #[track_caller]
+    fn send_piece(&mut self, request: &Value, file: &[u8]) -> bool {
+        let [first, chunks] = ["first_chunk", "chunks"].map(|name| request[name].as_u64().expect("a number"));
+        let end = file.len().min(((first + chunks) as usize) << 16);
+        let line = format!("PUT {}/chunks/{first}", text(request, "transfer_id"));
+        let status = self.send(&line, &[], &file[(first as usize) << 16..end]).status;
+        assert!([204, 409].contains(&status), "{line}: {status}");
+        end == file.len() && status == 204
     }
 
     /// Sends `file` while `receiver` requests content with these headers.

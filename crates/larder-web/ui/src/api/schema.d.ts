@@ -4521,16 +4521,6 @@ export interface components {
         /** @description How a receiver accepts an offer. A repetition returns the same transfer. */
         RoomAccept: {
             /**
-             * @description The folder in that project.
-             * @default null
-             */
-            path: string | null;
-            /**
-             * @description The project into which the server writes it.
-             * @default null
-             */
-            project: string | null;
-            /**
              * @description True if the receiver can open sealed pieces.
              * @default false
              */
@@ -4617,16 +4607,6 @@ export interface components {
             /** @default null */
             mime_type: string | null;
             /**
-             * @description The path in that project.
-             * @default null
-             */
-            path: string | null;
-            /**
-             * @description The project that has the file or folder, in place of name and size. The server is then the source.
-             * @default null
-             */
-            project: string | null;
-            /**
              * @description The participant who may accept it; null for all.
              * @default null
              */
@@ -4641,11 +4621,6 @@ export interface components {
              * @default null
              */
             signature: string | null;
-            /**
-             * @description True if such an offer stays when its sender leaves.
-             * @default false
-             */
-            stays: boolean;
             /**
              * @description 32 hexadecimal digits in lower case. The server chooses them if the sender does not.
              * @default null
@@ -4808,8 +4783,6 @@ export interface components {
              * @default null
              */
             signature: string | null;
-            /** @enum {string} */
-            source?: "sender" | "server";
             /**
              * Format: u-int64
              * @default 0
@@ -4822,11 +4795,6 @@ export interface components {
             started_at: string | null;
             /** @enum {string} */
             status?: "pending" | "active" | "paused" | "completed" | "failed" | "cancelled" | "rejected";
-            /**
-             * @description True if it stays when its sender leaves.
-             * @default false
-             */
-            stays: boolean;
             /**
              * Format: u-int64
              * @default 0

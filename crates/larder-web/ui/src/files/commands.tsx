@@ -66,7 +66,7 @@ const texts = words({
 });
 
 const newText = () => import("../documents/new-text");
-const rooms = () => import("../rooms/rooms-page");
+const sendDialog = () => import("../sharing/send-dialog");
 const shareDialog = () => import("../sharing/share-dialog");
 
 interface Page {
@@ -127,7 +127,7 @@ export function createCommands(page: Page) {
       attempt(async () => (await shareDialog()).openShareDialog(shared));
     },
     send(entry: Entry) {
-      attempt(async () => (await rooms()).openSendDialog(projectOf(entry, project()), entry));
+      attempt(async () => (await sendDialog()).openSendDialog(projectOf(entry, project()), entry));
     },
     lookBack() {
       const { project, path } = folder.address();
@@ -150,9 +150,11 @@ export function createCommands(page: Page) {
   function of(entry: Entry): Command[] {
     const isOne = chosen(entry).length === 1;
     const star = isStarred(projectOf(entry, project()), entry) ? texts().unstar : texts().star;
+    // A link for one download would let the recipient of a folder open only one of its files.
+    const send: Command = { name: texts().send, icon: "send", run: () => run.send(entry) };
     const ofOne: Command[] = [
       { name: texts().share, icon: "people", key: "S", run: () => run.share(entry) },
-      { name: texts().send, icon: "send", run: () => run.send(entry) },
+      ...(entry.type === "file" ? [send] : []),
       { name: star, icon: "star", run: () => run.star(entry) },
     ];
     const changes: Command[] = [

@@ -1,12 +1,9 @@
 // One offer: what it is, what its receiver or its sender can do with it, and who could read it.
 
 import { For, Show, createMemo, createResource, createSignal } from "solid-js";
-import { FolderPicker } from "../files/folder-picker";
 import { iconOf } from "../files/kinds";
 import { visible } from "../files/paths";
 import { number, size } from "../format";
-import { projects } from "../frame/projects";
-import { openDialog } from "../parts/dialog";
 import { Icon } from "../parts/icon";
 import { attempt } from "../parts/messages";
 import { me } from "../session/session";
@@ -17,7 +14,7 @@ import { isDirect } from "./direct/ways";
 import type { OfferedFile, Transfer } from "./messages";
 import { Parcel, hasParcel } from "./parcel";
 import { Progress, nameOf } from "./progress";
-import { accept, inspect, type Place } from "./receiving";
+import { accept, inspect } from "./receiving";
 import { callRoom, isOver, participant, room, state } from "./room";
 import { isPreparing, offerFiles, offered } from "./sending";
 
@@ -34,14 +31,10 @@ const texts = words({
     more: (n: number) => `and ${number(n)} more`,
     download: "Download",
     zip: "Download as zip",
-    save: "Save to a project …",
-    saveTitle: (name: string) => `Save “${name}” in …`,
-    saveHere: "Save here",
     reject: "Decline",
     withdraw: (name: string) => `Stop offering ${name}`,
     withdrawn: "No longer offered",
     waiting: "Waiting for a receiver. Keep this page open.",
-    stays: "Waiting for a receiver. You can close this page.",
     again: "This page was loaded again. Choose the same once more, and it goes on where it was.",
     choose: "Choose it again",
     chooseFiles: "Choose files",
@@ -51,7 +44,6 @@ const texts = words({
     relay: "It passes the server, which stores nothing. The server’s operator could read it.",
     direct: "It goes straight from browser to browser, encrypted. It does not pass the server.",
     keepOpen: "Keep this page open.",
-    drive: "It comes from the server’s drive. The server’s operator could read it.",
     plain: "Without HTTPS, so could others in the network.",
   },
   de: {
@@ -63,14 +55,10 @@ const texts = words({
     more: (n) => `und ${number(n)} weitere`,
     download: "Herunterladen",
     zip: "Als Zip herunterladen",
-    save: "In einem Projekt ablegen …",
-    saveTitle: (name) => `„${name}“ ablegen in …`,
-    saveHere: "Hier ablegen",
     reject: "Ablehnen",
     withdraw: (name) => `${name} nicht mehr anbieten`,
     withdrawn: "Wird nicht mehr angeboten",
     waiting: "Wartet, bis es jemand annimmt. Lass diese Seite offen.",
-    stays: "Wartet, bis es jemand annimmt. Du kannst diese Seite schließen.",
     again: "Diese Seite wurde neu geladen. Wähle dasselbe noch einmal, dann geht es weiter.",
     choose: "Noch einmal wählen",
     chooseFiles: "Dateien wählen",
@@ -80,7 +68,6 @@ const texts = words({
     relay: "Es geht über den Server, der nichts speichert. Wer ihn betreibt, könnte es lesen.",
     direct: "Es geht verschlüsselt direkt von Browser zu Browser, nicht über den Server.",
     keepOpen: "Lass diese Seite offen.",
-    drive: "Es kommt vom Laufwerk des Servers. Wer ihn betreibt, könnte es lesen.",
     plain: "Ohne HTTPS könnten das auch andere im Netz.",
   },
 });
@@ -113,7 +100,7 @@ export function OfferCard(props: { id: string }) {
   const readers = () => {
     const accepted = answers().filter((one) => one.accepted);
     if (accepted.length > 0 && accepted.every(isDirect)) return texts().direct;
-    return offer().source === "server" ? texts().drive : texts().relay;
+    return texts().relay;
   };
   const withdraw = () => attempt(() => callRoom("DELETE", [offer().transfer_id]));
   return (
@@ -155,7 +142,6 @@ function Incoming(props: OfferProps) {
   const hasGoneWrong = () => isOver(own()!) && own()!.status !== "completed";
   const canAccept = () => !isOver(props.offer) && (!own() || hasGoneWrong());
   const [isBusy, setBusy] = createSignal(false);
-  const writable = () => projects().find(({ role }) => role !== "viewer");
   let buttons!: HTMLDivElement;
 
   function answer(send: () => Promise<unknown>) {
@@ -165,23 +151,13 @@ function Incoming(props: OfferProps) {
     attempt(async () => void (await send().finally(() => setBusy(false))));
   }
 
-  const take = (place?: Place) =>
+  const take = () =>
     answer(async () => {
       // Throws if the list cannot be read.
       if (!inspected.latest && !(await refetch())) await inspect(props.offer);
-      if (!isForged()) await accept(props.offer, place);
+      if (!isForged()) await accept(props.offer);
     });
   const reject = () => answer(() => callRoom("POST", [props.offer.transfer_id, "reject"], {}));
-  const choosePlace = () =>
-    openDialog((close) => (
-      <FolderPicker
-        title={texts().saveTitle(props.offer.filename)}
-        button={texts().saveHere}
-        start={{ project: writable()!.id, path: "" }}
-        onChoose={take}
-        onClose={close}
-      />
-    ));
 
   return (
     <>
@@ -198,20 +174,10 @@ function Incoming(props: OfferProps) {
       <Show when={canAccept()}>
         <FileList files={inspected.latest?.files ?? []} />
         <div class="row wrap answers" ref={buttons}>
-          <button
-            class="btn"
-            classList={{ cta: !own() }}
-            disabled={isBusy() || isForged()}
-            onClick={() => take()}
-          >
+          <button class="btn" classList={{ cta: !own() }} disabled={isBusy() || isForged()} onClick={take}>
             <Icon name="download" />
             {props.offer.file_count ? texts().zip : texts().download}
           </button>
-          <Show when={me() && writable()}>
-            <button class="btn" disabled={isBusy() || isForged()} onClick={choosePlace}>
-              {texts().save}
-            </button>
-          </Show>
           <button class="btn quiet" hidden={Boolean(own())} disabled={isBusy()} onClick={reject}>
             {texts().reject}
           </button>
@@ -247,7 +213,7 @@ function FileList(props: { files: OfferedFile[] }) {
 function Outgoing(props: OfferProps) {
   const isOpen = () => [props.offer, ...props.answers].some((one) => !isOver(one));
   const content = () => offered(props.offer.offer_id);
-  const isMissing = () => isOpen() && props.offer.source === "sender" && !content() && !isPreparing();
+  const isMissing = () => isOpen() && !content() && !isPreparing();
   const isUnanswered = () =>
     !isOver(props.offer) && props.answers.every((one) => isOver(one) && !one.accepted);
   const isAway = (one: Transfer) => !isOver(one) && (!one.accepted || !participant(one.receiver_id)?.online);
@@ -276,7 +242,7 @@ function Outgoing(props: OfferProps) {
       >
         <p class="row">
           <span class="pulse" />
-          {props.offer.stays ? texts().stays : texts().waiting}
+          {texts().waiting}
         </p>
       </Show>
       <Show when={isOver(props.offer) && props.answers.length === 0}>

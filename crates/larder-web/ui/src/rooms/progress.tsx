@@ -1,17 +1,15 @@
 // How far one transfer is, and for whom it waits. Both ends can pause and cancel it.
 
 import { Show } from "solid-js";
-import { toFolder } from "../address";
 import { visible } from "../files/paths";
 import { duration, size } from "../format";
-import { projectCalled } from "../frame/projects";
 import { Icon } from "../parts/icon";
 import { attempt } from "../parts/messages";
 import { Face } from "../people/face";
 import { words } from "../words";
 import { isArriving } from "./direct/receiver";
 import type { Transfer } from "./messages";
-import { download, placeOf } from "./receiving";
+import { download } from "./receiving";
 import { callRoom, isOver, participant, room } from "./room";
 
 const texts = words({
@@ -28,8 +26,6 @@ const texts = words({
     checking: "Checking …",
     sent: "Has arrived",
     received: "It is in your downloads",
-    saved: (folder: string) => `Saved in “${folder}”`,
-    open: "Open the folder",
     failed: "Failed",
     cancelled: "Cancelled",
     rejected: "Declined",
@@ -52,8 +48,6 @@ const texts = words({
     checking: "Wird geprüft …",
     sent: "Ist angekommen",
     received: "Liegt in deinen Downloads",
-    saved: (folder) => `In „${folder}“ abgelegt`,
-    open: "Ordner öffnen",
     failed: "Fehlgeschlagen",
     cancelled: "Abgebrochen",
     rejected: "Abgelehnt",
@@ -78,14 +72,12 @@ export function nameOf(id: string | null): string {
 export function Progress(props: { transfer: Transfer }) {
   const own = () => props.transfer;
   const isReceiver = () => own().receiver_id === room()?.self;
-  const place = () => (isReceiver() ? placeOf(own()) : null);
   const isStopped = () =>
     isReceiver() && !isOver(own()) && own().waiting_for === own().receiver_id && !isArriving(own());
   const isChecked = () => (!own().verifies || own().verified) && !isArriving(own());
   const isDone = () => own().status === "completed" && isChecked();
-  /** A save into a project, and a part in this browser, outlast a timeout. */
-  const isKept = () => own().lapsed && (place() || isArriving(own()));
-  const isSaving = () => place() && own().status === "completed" && !own().verified;
+  /** A partial file in this browser outlasts a timeout. */
+  const isKept = () => own().lapsed && isArriving(own());
   const isPaused = () => own().status === "paused" && own().waiting_for !== own().receiver_id;
   const isMoving = () => own().status === "active" && own().speed_bytes_per_s > 0;
 
@@ -93,7 +85,7 @@ export function Progress(props: { transfer: Transfer }) {
     const { status, accepted, waiting_for, receiver_id } = own();
     if (status === "completed" && !isChecked()) return texts().checking;
     if (status === "completed" && !isReceiver()) return texts().sent;
-    if (status === "completed") return place() ? texts().saved(visible(place()!.name)) : texts().received;
+    if (status === "completed") return texts().received;
     if (isKept() && status === "cancelled") return texts().waiting(nameOf(own().sender_id));
     if (status === "failed" || status === "cancelled" || status === "rejected") return texts()[status];
     if (isStopped()) return texts().stopped;
@@ -124,13 +116,6 @@ export function Progress(props: { transfer: Transfer }) {
           </Show>
           {said()}
         </span>
-        <Show when={isDone() && place()}>
-          {(to) => (
-            <a href={toFolder(projectCalled(to().project)?.name ?? to().project, to().path)}>
-              {texts().open}
-            </a>
-          )}
-        </Show>
         <Show when={own().accepted && !isOver(own())}>
           <button
             class="btn icon"
@@ -140,7 +125,7 @@ export function Progress(props: { transfer: Transfer }) {
             <Icon name={isPaused() ? "play" : "pause"} />
           </button>
         </Show>
-        <Show when={!isOver(own()) || isKept() || isSaving()}>
+        <Show when={!isOver(own()) || isKept()}>
           <button class="btn icon" aria-label={texts().cancel} onClick={() => change("DELETE")}>
             <Icon name="close" />
           </button>
@@ -161,7 +146,7 @@ export function Progress(props: { transfer: Transfer }) {
       <Show when={isOver(own()) && own().error}>
         <p class="dim small">{visible(own().error!)}</p>
       </Show>
-      <Show when={isStopped() && !place()}>
+      <Show when={isStopped()}>
         <p class="row wrap">
           <span class="grow dim small own-row">{texts().stoppedHint}</span>
           <button class="btn" onClick={() => download(own())}>

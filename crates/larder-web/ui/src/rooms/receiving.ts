@@ -1,5 +1,5 @@
-// Accepts offers. The browser then makes an ordinary download, which needs no memory and not even this page;
-// or the server writes the files into a project. From a browser nearby, `direct/` fetches the file.
+// Accepts offers. The browser then makes an ordinary download, which needs no memory and not even this page.
+// From a browser nearby, `direct/` fetches the file.
 
 import { base } from "../address";
 import { offerFields } from "./content";
@@ -8,40 +8,24 @@ import "./direct/sender";
 import type { OfferedFile, Transfer } from "./messages";
 import { callRoom, isOver, onMessage, room, state } from "./room";
 
-/** A folder of a project. */
-export interface Place {
-  project: string;
-  path: string;
-  name: string;
-}
-
 /** Returns the files of an offer, and whether its description comes from a participant who knows the code. */
 export async function inspect(offer: Transfer): Promise<{ files: OfferedFile[]; isSigned: boolean }> {
   const { sign } = room()!;
   const list = () => callRoom<{ files: OfferedFile[] }>("GET", [offer.transfer_id, "files"]);
   const files = offer.file_count > 0 ? (await list()).files : [];
-  const id = offer.offer_id;
-  const fields =
-    offer.source === "server" ? ["drive", id] : offerFields(id, offer, offer.offer_sealed, files);
+  const fields = offerFields(offer.offer_id, offer, offer.offer_sealed, files);
   return { files, isSigned: offer.signature === sign(fields) };
 }
 
-/** Accepts an offer: into a project, or as a download. */
-export async function accept(offer: Transfer, place?: Place) {
-  sessionStorage.setItem(`place ${offer.offer_id}`, JSON.stringify(place ?? null));
+/** Accepts an offer, and starts to download it. */
+export async function accept(offer: Transfer) {
   const transfer = await answer(offer);
-  if (!place && !(await receiveDirectly(transfer))) download(transfer);
-}
-
-/** Returns the folder into which this tab has accepted an offer. */
-export function placeOf(offer: Transfer): Place | null {
-  return JSON.parse(sessionStorage.getItem(`place ${offer.offer_id}`) ?? "null");
+  if (!(await receiveDirectly(transfer))) download(transfer);
 }
 
 function answer(offer: Transfer): Promise<Transfer> {
-  const { project, path } = placeOf(offer) ?? {};
   const signature = room()!.sign(["accept", offer.offer_id, false]);
-  return callRoom("POST", [offer.transfer_id, "accept"], { sealed: false, signature, project, path });
+  return callRoom("POST", [offer.transfer_id, "accept"], { sealed: false, signature });
 }
 
 /** Starts the download of an accepted transfer. Several files come as a zip archive. */

@@ -18,8 +18,6 @@ import { connection, isCreator, joinRoom, leaveRoom, room, state } from "./room"
 import { isNeeded, isPreparing, openEmptyRoom } from "./sending";
 import "./rooms.css";
 
-export { openSendDialog } from "./send-dialog";
-
 const texts = words({
   en: {
     title: "Rooms",

@@ -48,8 +48,7 @@ const texts = words({
 interface Offer {
   /** What the server was sent. It gets it again after a lost connection. */
   body: { receiver_id?: string | null; [field: string]: unknown };
-  /** Absent if the server has the content. */
-  content?: Content;
+  content: Content;
   isHashed?: boolean;
   /** True if all its transfers had ended, and none needed its hash, when the server last reported on them. */
   isOver?: boolean;
@@ -107,17 +106,6 @@ async function post(
   const offer = await callRoom<Transfer>("POST", ["offer"], body);
   keep(id, { body, content });
   return offer;
-}
-
-/** Offers a file or folder of a project to all. With `stays`, it is still there when this page has left. */
-export function offerFromDrive(project: string, path: string, stays: boolean) {
-  prepare(async () => {
-    await needRoom();
-    const id = randomDigits(16);
-    const body = { transfer_id: id, project, path, stays, signature: room()!.sign(["drive", id]) };
-    await callRoom("POST", ["offer"], body);
-    keep(id, { body });
-  });
 }
 
 /** Opens a room without an offer, in which others can send. */
@@ -191,7 +179,7 @@ function follow(transfer: Transfer) {
   const hasBegun = transfer.bytes_transferred > 0 || transfer.verifies;
   if (transfer.lapsed && transfer.error === noActivity && hasBegun)
     attempt(() => postPatiently(["offer"], offer.body));
-  if (awaitsHash(transfer) && offer.content && !offer.isHashed) {
+  if (awaitsHash(transfer) && !offer.isHashed) {
     offer.isHashed = true;
     void sendHash(id, offer, offer.content);
   }

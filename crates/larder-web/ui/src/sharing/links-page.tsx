@@ -24,6 +24,7 @@ const texts = words({
     opened: (n: number, last: string) => `Opened ${n === 1 ? "once" : `${n} times`}, last ${last}`,
     ends: (end: string) => `Ends ${end}`,
     lasts: "No end",
+    left: (n: number) => (n === 1 ? "1 download left" : `${n} downloads left`),
     password: "Has a password",
     copy: "Copy link",
     copied: (name: string, end?: string | null) =>
@@ -39,6 +40,7 @@ const texts = words({
     opened: (n, last) => `${n === 1 ? "Einmal" : `${n}-mal`} geöffnet, zuletzt ${last}`,
     ends: (end) => `Endet ${end}`,
     lasts: "Ohne Ende",
+    left: (n) => (n === 1 ? "Noch 1 Download" : `Noch ${n} Downloads`),
     password: "Mit Passwort",
     copy: "Link kopieren",
     copied: (name, end) => `Link zu „${name}“ kopiert.` + (end ? ` Er gilt bis ${date(end)}.` : ""),
@@ -79,8 +81,8 @@ function LinkRow(props: { link: Link }) {
   };
 
   function change() {
-    const { project, is_folder } = props.link;
-    openShareDialog({ project, path: path()!, name: name(), isFolder: is_folder });
+    const { id, project, is_folder } = props.link;
+    openShareDialog({ project, path: path()!, name: name(), isFolder: is_folder, linkId: id });
   }
 
   return (
@@ -94,6 +96,7 @@ function LinkRow(props: { link: Link }) {
         <br />
         <small class="dim">
           {visits()} · {props.link.expires ? texts().ends(until(props.link.expires)) : texts().lasts}
+          {props.link.downloads != null && ` · ${texts().left(props.link.downloads)}`}
         </small>
       </span>
       <Show when={props.link.password}>

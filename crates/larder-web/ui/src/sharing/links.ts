@@ -3,7 +3,7 @@
 import { createSignal } from "solid-js";
 import { base } from "../address";
 import { call, ofProject } from "../api/call";
-import type { Link, Page } from "../api/types";
+import type { Link, Page, Schemas } from "../api/types";
 
 export type LinkKind = Link["kind"];
 
@@ -16,6 +16,8 @@ export interface LinkChange {
 const day = 24 * 3600 * 1000;
 /** How long a new link lasts, in days. */
 const lastsFor = 30;
+/** How long an unused one-time link lasts. */
+export const oneTimeLinkDays = 7;
 
 const [links, setLinks] = createSignal<Link[]>([]);
 export { links };
@@ -24,13 +26,21 @@ export async function loadLinks() {
   setLinks((await call<Page<Link>>("GET", "/api/shares", { query: { limit: 1000 } })).items);
 }
 
-/** Returns the link of the user to a file or folder. */
-export function linkTo(project: string, path: string): Link | undefined {
-  return links().find((link) => link.project === project && link.path === path);
+/** Returns the user's links to a file or folder. */
+export function linksTo(project: string, path: string): Link[] {
+  return links().filter((link) => link.project === project && link.path === path);
 }
 
-export async function makeLink(project: string, path: string): Promise<Link> {
-  const body = { path, expires: daysFromNow(lastsFor) };
+export function makeLink(project: string, path: string): Promise<Link> {
+  return addLink(project, { path, expires: daysFromNow(lastsFor) });
+}
+
+/** Creates a link that stops working after one download. The file stays in its project. */
+export function makeOneTimeLink(project: string, path: string): Promise<Link> {
+  return addLink(project, { path, downloads: 1, expires: daysFromNow(oneTimeLinkDays) });
+}
+
+async function addLink(project: string, body: Schemas["NewShare"]): Promise<Link> {
   const made = await call<Link>("POST", ofProject(project, "shares"), { body });
   setLinks((all) => [...all, made]);
   return made;

@@ -5,7 +5,7 @@ import type { Entry } from "../api/types";
 import { Icon } from "../parts/icon";
 import { isStarred } from "../starred/stars";
 import { words } from "../words";
-import { linkTo } from "./links";
+import { linksTo } from "./links";
 
 const texts = words({ en: { link: "Link", star: "Starred" }, de: { link: "Link", star: "Markiert" } });
 
@@ -15,7 +15,7 @@ export function Marks(props: { project: string; entry: Entry }) {
       <Show when={isStarred(props.project, props.entry)}>
         <Icon name="star" small class="dim" label={texts().star} />
       </Show>
-      <Show when={linkTo(props.project, props.entry.path)}>
+      <Show when={linksTo(props.project, props.entry.path).length > 0}>
         <span class="tag desk">
           <Icon name="link" small />
           {texts().link}

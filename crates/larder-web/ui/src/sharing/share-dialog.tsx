@@ -11,13 +11,14 @@ import { Icon } from "../parts/icon";
 import { date } from "../format";
 import { words } from "../words";
 import { LinkSettings } from "./link-settings";
-import { addressOf, linkTo, loadLinks, makeLink, removeLink } from "./links";
+import { addressOf, linksTo, loadLinks, makeLink, removeLink } from "./links";
 
 const texts = words({
   en: {
     title: (name: string) => `Share “${name}”`,
     anyone: "Anyone with the link",
     off: "Only members of the project can open this.",
+    limited: "Off, but a link with a download limit still works. See “Links I shared”.",
     never: "No account needed. Not opened yet.",
     opened: (n: number) => `No account needed. Opened ${n === 1 ? "once" : `${n} times`}.`,
     copy: "Copy link",
@@ -30,6 +31,7 @@ const texts = words({
     title: (name) => `„${name}“ teilen`,
     anyone: "Alle mit dem Link",
     off: "Nur Mitglieder des Projekts können das öffnen.",
+    limited: "Aus, aber ein Link mit begrenzten Downloads gilt noch. Siehe „Meine Links“.",
     never: "Ohne Konto. Noch hat ihn niemand geöffnet.",
     opened: (n) => `Ohne Konto. ${n === 1 ? "Einmal" : `${n}-mal`} geöffnet.`,
     copy: "Link kopieren",
@@ -46,6 +48,8 @@ export interface Shared {
   path: string;
   name: string;
   isFolder: boolean;
+  /** The link to show. The default is the first one without a download limit. */
+  linkId?: string;
 }
 
 export function openShareDialog(shared: Shared) {
@@ -56,7 +60,9 @@ export function openShareDialog(shared: Shared) {
 function ShareDialog(props: Shared & { of: Project; onClose: () => void }) {
   const [said, setSaid] = createSignal<string>();
   const [isBusy, setBusy] = createSignal(false);
-  const link = () => linkTo(props.of.id, props.path);
+  const [linkId, setLinkId] = createSignal(props.linkId);
+  const all = () => linksTo(props.of.id, props.path);
+  const link = () => all().find((one) => (linkId() ? one.id === linkId() : one.downloads == null));
   onMount(() => attempt(loadLinks));
 
   /** Runs a change, and says what happened in the dialog, which covers the messages of the page. */
@@ -77,13 +83,17 @@ function ShareDialog(props: Shared & { of: Project; onClose: () => void }) {
 
   async function toggle(): Promise<string> {
     const present = link();
-    if (!present) return copyLink(await makeLink(props.of.id, props.path));
+    if (!present) {
+      const made = await makeLink(props.of.id, props.path);
+      setLinkId(made.id);
+      return copyLink(made);
+    }
     await removeLink(present);
     return texts().stopped;
   }
 
   function state(shared: Link | undefined): string {
-    if (!shared) return texts().off;
+    if (!shared) return all().some((one) => one.downloads) ? texts().limited : texts().off;
     return shared.opened > 0 ? texts().opened(shared.opened) : texts().never;
   }
 

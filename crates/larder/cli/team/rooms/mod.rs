@@ -18,7 +18,7 @@ use crate::config::paths::config_directory;
 use crate::random;
 use clap::Args;
 use larder_core::{Error, Result};
-use larder_messages::{RoomSource, RoomTransfer};
+use larder_messages::RoomTransfer;
 use larder_remote::ApiClient;
 use larder_remote::room::{RoomEvent, RoomSettings};
 use larder_remote::transfer::TransferParts;
@@ -107,12 +107,6 @@ impl Visit<'_> {
                 let mut text = format!("Offering {}\n\n  Code  {code}\n  Link  {link}\n\n", described(offer));
                 text += &format!("Open the link in a browser, or run:\n  larder receive '{link}'\n");
                 text += &format!("Where this server is known:\n  larder receive {code}");
-                if offer.source == RoomSource::Server {
-                    text += "\nNote: the server sends it from the drive, so it is not end-to-end encrypted";
-                }
-                if offer.stays {
-                    text += "\nNote: it stays available for a day, unless the server is restarted";
-                }
                 text.extend(note.map(|note| format!("\nNote: {note}")));
                 let value = json!({
                     "event": "offered",
@@ -120,7 +114,6 @@ impl Visit<'_> {
                     "link": link,
                     "name": offer.filename,
                     "size_bytes": offer.file_size,
-                    "source": offer.source,
                     "note": note,
                 });
                 self.context.print(&text, &value);
