@@ -128,6 +128,11 @@ fn people_meet_in_rooms_in_a_browser() {
 }
 
 #[test]
+fn the_web_app_derives_the_documented_room_keys() {
+    check("room-keys");
+}
+
+#[test]
 fn files_are_found_in_a_browser() {
     check("search");
 }

@@ -1,6 +1,8 @@
 // What was typed into a file, until the server has it. Meanwhile, this browser keeps it, so that it outlasts
 // the page and the log-in. It replaces only the content that the user has seen; otherwise, it becomes a copy.
 
+import { blake3 } from "@noble/hashes/blake3.js";
+import { bytesToHex } from "@noble/hashes/utils.js";
 import { batch, createSignal } from "solid-js";
 import { Problem, bytesOf, call, ofProject } from "../api/call";
 import { refresh } from "../api/events";
@@ -10,7 +12,6 @@ import { nameOf } from "../files/paths";
 import { confirm } from "../parts/confirm";
 import { report } from "../parts/messages";
 import { me } from "../session/session";
-import { Blake3 } from "../uploads/blake3";
 import { patiently } from "../uploads/patience";
 import { send } from "../uploads/send";
 import { words } from "../words";
@@ -49,9 +50,7 @@ const unsaved = new Set<Draft>();
 addEventListener("beforeunload", (event) => unsaved.size > 0 && event.preventDefault());
 
 export function hashOf(bytes: Uint8Array): string {
-  const hash = new Blake3();
-  hash.update(bytes);
-  return hash.digits();
+  return bytesToHex(blake3(bytes));
 }
 
 /** Saves what earlier pages have left. */

@@ -1,14 +1,17 @@
 // The code of a room, and the keys that it gives. The server never gets the words, only the proof.
 // `docs/design/room-keys.md` has the rules, and examples.
 
+import { argon2idAsync } from "@noble/hashes/argon2.js";
+import { blake3 } from "@noble/hashes/blake3.js";
+import { bytesToHex } from "@noble/hashes/utils.js";
 import list from "../../../../larder-remote/src/room/words.txt?raw";
-import { Blake3, deriveKey, hex } from "../uploads/blake3";
-import { argon2id } from "./argon2";
 
 const known = list.trim().split("\n");
 const wordCount = 4;
 /** No two words begin with the same letters of this number. */
 const enoughLetters = 4;
+/** Memory in KiB, passes, lanes and key length. They must match `larder-remote/src/room/code.rs`. */
+const argon2Options = { m: 19 * 1024, t: 2, p: 1, dkLen: 32 };
 
 export interface Code {
   /** The number of the room. */
@@ -44,17 +47,18 @@ export function readCode(typed: string): Code | string {
 
 export async function keysOf({ room, words }: Code): Promise<Keys> {
   const utf8 = new TextEncoder();
-  const key = await argon2id(utf8.encode(words.join("-")), utf8.encode(`larder room ${room}`));
-  const signing = deriveKey("larder 2026 signatures of a room", key);
+  const key = await argon2idAsync(words.join("-"), `larder room ${room}`, argon2Options);
+  const deriveKey = (context: string) => blake3(key, { context: utf8.encode(context) });
+  const signing = deriveKey("larder 2026 signatures of a room");
   return {
-    proof: hex(deriveKey("larder 2026 join a room", key)),
+    proof: bytesToHex(deriveKey("larder 2026 join a room")),
     sign(fields) {
-      const hash = new Blake3(signing);
+      const hash = blake3.create({ key: signing });
       for (const field of fields) {
         const text = String(typeof field === "boolean" ? Number(field) : field);
         hash.update(utf8.encode(`${utf8.encode(text).length}:${text},`));
       }
-      return hash.digits();
+      return bytesToHex(hash.digest());
     },
   };
 }

@@ -1,12 +1,13 @@
 // Offers files, and sends the pieces that the server requests. It sends nothing to a receiver who has not
 // shown that they know the code.
 
+import { blake3 } from "@noble/hashes/blake3.js";
+import { bytesToHex } from "@noble/hashes/utils.js";
 import { createEffect, createMemo, createRoot, createSignal, on, onCleanup } from "solid-js";
 import { base } from "../address";
 import { changeHeaders } from "../api/call";
 import { attempt, reportProblem } from "../parts/messages";
 import type { Source } from "../uploads/add";
-import { Blake3, hex } from "../uploads/blake3";
 import { words } from "../words";
 import { contentOf, offerFields, withBytes, type Content } from "./content";
 import { mayGoDirect } from "./direct/ways";
@@ -127,7 +128,7 @@ async function needRoom() {
 }
 
 function randomDigits(bytes: number): string {
-  return hex(crypto.getRandomValues(new Uint8Array(bytes)));
+  return bytesToHex(crypto.getRandomValues(new Uint8Array(bytes)));
 }
 
 function keep(id: string, offer: Offer | undefined) {
@@ -192,7 +193,7 @@ function awaitsHash(transfer: Transfer): boolean {
 }
 
 async function sendHash(id: string, offer: Offer, content: Content) {
-  const hash = new Blake3();
+  const hash = blake3.create();
   for (let at = 0; at < content.size; at += hashStepBytes) {
     if (!state.transfers.some((one) => one.offer_id === id && awaitsHash(one)))
       return (offer.isHashed = false);
@@ -202,7 +203,7 @@ async function sendHash(id: string, offer: Offer, content: Content) {
       return giveUp(id, content);
     }
   }
-  const file_hash = hash.digits();
+  const file_hash = bytesToHex(hash.digest());
   const added = { transfer_id: id, file_hash, hash_signature: room()?.sign(["hash", id, file_hash]) };
   // A server that was started again gets it with the offer.
   offer.body = { ...offer.body, ...added };

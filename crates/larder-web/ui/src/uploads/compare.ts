@@ -1,10 +1,11 @@
 // Compares files with those that the server has, so that nothing is sent twice.
 
+import { blake3 } from "@noble/hashes/blake3.js";
+import { bytesToHex } from "@noble/hashes/utils.js";
 import { call, ofProject } from "../api/call";
 import type { Entry } from "../api/types";
 import type { Target } from "../files/changes";
 import { inFolder, nameOf, parentOf, stemLength } from "../files/paths";
-import { Blake3 } from "./blake3";
 import { patiently } from "./patience";
 
 /** Read at once for a hash: some 5 ms of work, so that the page stays quick. */
@@ -30,11 +31,11 @@ export async function isSame(file: File, entry: Entry): Promise<boolean> {
 }
 
 async function hashOf(file: File): Promise<string> {
-  const hash = new Blake3();
+  const hash = blake3.create();
   for (let at = 0; at < file.size; at += sliceBytes) {
     hash.update(new Uint8Array(await file.slice(at, at + sliceBytes).arrayBuffer()));
   }
-  return hash.digits();
+  return bytesToHex(hash.digest());
 }
 
 /**

@@ -1,7 +1,8 @@
 // Writes one file in the browser's private storage (OPFS), and computes its hash. Only a worker can write
 // there so that the bytes outlast the page. It answers each command once, in order, and has no network.
 
-import { Blake3 } from "../../uploads/blake3";
+import { blake3 } from "@noble/hashes/blake3.js";
+import { bytesToHex } from "@noble/hashes/utils.js";
 
 /** Source: WHATWG File System, § 2.6. TypeScript has it for workers alone. */
 interface Access {
@@ -21,7 +22,7 @@ const { port1: bin, port2: nowhere } = new MessageChannel();
 nowhere.close();
 let file: Access;
 let size = 0;
-let hash = new Blake3();
+let hash = blake3.create();
 let hashed = 0;
 
 const commands = {
@@ -55,11 +56,11 @@ const commands = {
   /** Returns the hash of the file. */
   finish() {
     hashUpTo(size);
-    return hash.digits();
+    return bytesToHex(hash.digest());
   },
   empty() {
     file.truncate(0);
-    hash = new Blake3();
+    hash = blake3.create();
     return (size = hashed = 0);
   },
   close: () => file?.close(),
