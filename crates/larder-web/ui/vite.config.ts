@@ -19,6 +19,8 @@ export default defineConfig({
     // The content policy allows no inline scripts, and no `data:` addresses.
     modulePreload: { polyfill: false },
     assetsInlineLimit: 0,
+    // The notices of the bundled libraries, which `debian/package` ships. The server does not embed them.
+    license: { fileName: "licenses/libraries.txt" },
     reportCompressedSize: false,
     // `budget` has the limits.
     chunkSizeWarningLimit: Infinity,

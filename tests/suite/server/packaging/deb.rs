@@ -46,6 +46,7 @@ const TRY: &str = r#"
     done
     man larder-mount | grep -e --conflicts
     grep "Jason Evans" /usr/share/doc/larder/copyright
+    grep "@noble/hashes" /usr/share/doc/larder/copyright
     bash -c '. /usr/share/bash-completion/completions/larder && complete -p larder'
     # This also checks that the program and the man pages exist.
     systemd-analyze verify /usr/lib/systemd/system/larder.service
