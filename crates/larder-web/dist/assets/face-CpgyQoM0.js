@@ -1,1 +1,0 @@
-import{cn as e,rn as t}from"./index-BZUH8T11.js";/* empty css             */var n=e(`<span class="me s"aria-hidden=true>`);function r(e){return(()=>{var r=n();return t(r,()=>e.user.slice(0,2).toUpperCase()),r})()}export{r as t};

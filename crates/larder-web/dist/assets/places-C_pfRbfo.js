@@ -1,1 +1,0 @@
-import{Mt as e,Xt as t,_t as n,ht as r,nt as i,qt as a}from"./index-BZUH8T11.js";function o(t){return e(t.project)?.name??t.project}function s(e){let t=n(r(e.path)).split(`/`).filter(Boolean);return[o(e),...t].join(` › `)}function c(e){e.type===`folder`?a(t(o(e),e.path)):i(t(o(e),r(e.path)),e.name)}function l(e){a(t(o(e),r(e.path)))}export{s as n,l as r,c as t};
