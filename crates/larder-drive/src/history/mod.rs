@@ -32,13 +32,14 @@ use larder_core::{DrivePath, Error, Name, Node, NodeId, Result, Timestamp, stop}
 use larder_store::catalog::{OldVersion, versions};
 use larder_store::{Catalog, Durability, Op};
 use path_nodes::NodeAtPath;
-use states::{States, current_at, is_unchanged};
+use states::{States, is_unchanged};
 use std::collections::HashSet;
 
 /// A state that a path had.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionEntry {
-    /// Counts from 1, the oldest first. A number may change when old history is purged.
+    /// Counts from 1, the oldest first. A number may change when old history is purged. It is 0 for a
+    /// state that was looked up by time.
     pub number: u64,
     /// The node in that state.
     pub node: Node,
@@ -191,7 +192,7 @@ impl<'a> History<'a> {
                 Ok(())
             })?;
         }
-        Ok(current_at(&states.shown(), time).cloned())
+        Ok(states.current_at(time))
     }
 
     /// Passes the states that a node had while it had the path to `visit`, the oldest first.

@@ -77,14 +77,30 @@ impl History<'_> {
             let mut next = Vec::new();
             for folder in found {
                 stop::check()?;
-                let nodes = self.nodes_named(folder.node, name, ends(folder))?;
-                next.extend(nodes.into_iter().filter_map(|at_path| at_path.within(folder)));
+                for at_path in self.nodes_named(folder.node, name, ends(folder))? {
+                    if !self.was_created_after_move(at_path, folder)? {
+                        next.extend(at_path.within(folder));
+                    }
+                }
             }
             next.sort_unstable_by_key(|at_path| (ends(*at_path), at_path.node));
             next.drain(..next.len().saturating_sub(PATH_NODES_MAX));
             found = next;
         }
         Ok(found)
+    }
+
+    /// Returns true if a node was created in `folder` after the folder had been moved away from its path. The
+    /// name that a node is created with has no arrival record, so the creation time decides.
+    ///
+    /// Deleted folders are not checked: nothing is created in them, and a wrong creation time must not hide a
+    /// file that has no other path.
+    fn was_created_after_move(&self, at_path: NodeAtPath, folder: NodeAtPath) -> Result<bool> {
+        let Some(moved) = folder.until else { return Ok(false) };
+        if folder.deleted || at_path.since.is_some() {
+            return Ok(false);
+        }
+        Ok(self.known_node(at_path.node)?.is_some_and(|node| node.btime > moved))
     }
 
     /// Returns the nodes that have or had a name in a folder. Of a name that was reused often, returns only

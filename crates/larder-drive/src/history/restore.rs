@@ -1,9 +1,9 @@
-//! Restores an earlier state of a path. `choose` finds the state. If its path is taken, `restore_over`
-//! continues, and otherwise `restore_to`. Both leave the contents of folders to `tree`.
+//! Restores an earlier state of a path. `state_to_restore` finds the state. If its path is taken,
+//! `restore_over` continues, and otherwise `restore_to`. Both leave the contents of folders to `tree`.
 
 use super::VersionEntry;
 use super::batches::content_of;
-use super::states::{RestorePoint, current_at};
+use super::states::RestorePoint;
 use super::tree::{RestoreScope, TreeRestore};
 use crate::drive::copy::PastEntries;
 use crate::{Actor, Copier, CopyDepth, History};
@@ -92,8 +92,13 @@ impl History<'_> {
     /// # Errors
     /// `NotFound` if there is no such state; errors from the catalog.
     pub fn state_to_restore(&self, path: &DrivePath, which: RestorePoint) -> Result<VersionEntry> {
-        let entries = self.versions_near(path, which)?;
-        choose(&entries, which).cloned().ok_or_else(|| self.no_such_version(path, which))
+        let states = self.states_near(path, which)?;
+        let chosen = match which {
+            RestorePoint::Latest => states.shown().into_iter().rfind(|entry| entry.until.is_some()),
+            RestorePoint::Version(number) => states.shown().into_iter().find(|entry| entry.number == number),
+            RestorePoint::At(time) => states.current_at(time),
+        };
+        chosen.ok_or_else(|| self.no_such_version(path, which))
     }
 
     /// Restores a name that [`History::deleted_in`] returned, to its folder or as `to`, with the nodes that
@@ -284,13 +289,5 @@ fn without_folder(gone: &Deleted, error: Error) -> Error {
         ErrorKind::NotFound => Error::not_found(format!("the folder of {} is deleted, too", gone.name))
             .advise("restore the folder first, or choose another path"),
         _ => error,
-    }
-}
-
-fn choose(entries: &[VersionEntry], which: RestorePoint) -> Option<&VersionEntry> {
-    match which {
-        RestorePoint::Latest => entries.iter().rfind(|entry| entry.until.is_some()),
-        RestorePoint::Version(number) => entries.iter().find(|entry| entry.number == number),
-        RestorePoint::At(time) => current_at(entries, time),
     }
 }

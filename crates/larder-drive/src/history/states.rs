@@ -51,7 +51,16 @@ impl States {
         self.states
     }
 
-    /// Returns the states as a user sees them, sorted by their ends: numbered, and without repetitions.
+    /// Returns the state that was current at `time`. If two states seem to overlap, returns the one that
+    /// ended first, because the other one replaced it.
+    pub(super) fn current_at(self, time: Timestamp) -> Option<VersionEntry> {
+        self.sorted()
+            .into_iter()
+            .find(|state| state.since <= time && state.until.is_none_or(|until| until > time))
+    }
+
+    /// Returns the states as a user sees them, sorted by their ends: numbered, and without repetitions. A
+    /// merged entry also spans the time that its node was away, so this list is wrong for lookups by time.
     pub(super) fn shown(mut self) -> Vec<VersionEntry> {
         self.drop_distant();
         let mut shown = merged(self.states);
@@ -80,12 +89,6 @@ impl States {
             self.states.drain(..dropped);
         }
     }
-}
-
-/// Returns the state that was current at a time. If two seem to overlap, returns the one that ended first:
-/// the other one came after it.
-pub(super) fn current_at(states: &[VersionEntry], time: Timestamp) -> Option<&VersionEntry> {
-    states.iter().find(|state| state.since <= time && state.until.is_none_or(|until| until > time))
 }
 
 /// Returns true if two states are one for a user: a node may have left the path for a while and come back

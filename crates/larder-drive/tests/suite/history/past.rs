@@ -1,7 +1,7 @@
 //! Tests that folders can be seen as they were, and when something changed.
 
-use super::{Fixture, SECOND, path};
-use larder_core::{DrivePath, Timestamp};
+use super::{Fixture, SECOND, kind, path};
+use larder_core::{DrivePath, ErrorKind, Timestamp};
 use larder_drive::{Actor, Door, RestorePoint};
 use std::collections::BTreeMap;
 
@@ -120,4 +120,38 @@ fn a_folder_that_exists_is_copied_as_it_was() {
         f.tree().into_iter().partition(|(path, _)| path.starts_with("/copy"));
     let expected = then.into_iter().map(|(path, content)| (path.replacen("/a", "/copy", 1), content));
     assert_eq!((copy, rest), (expected.collect(), present));
+}
+
+#[test]
+fn a_restore_keeps_a_newer_file_whose_name_was_free_at_that_time() {
+    let f = Fixture::new();
+    f.mkdir("/a");
+    f.mkdir("/a/archive");
+    f.put("/a/doc", "old");
+    f.mv("/a/doc", "/a/archive/doc");
+    f.pass(1);
+    let time = f.drive.now();
+    let then = f.tree();
+    f.mv("/a/archive/doc", "/a/doc");
+    f.put("/a/doc", "newer");
+    f.restore("/a", RestorePoint::At(time), None).expect("the folder is restored");
+    assert_eq!(f.tree()["/a/doc"].as_deref(), Some("newer"));
+    assert_eq!(kind(f.restore("/a/doc", RestorePoint::At(time), None)), ErrorKind::NotFound);
+    assert_eq!(f.tree_at(time), then);
+    let versions = f.drive.history().versions(&path("/a/doc")).expect("the path has versions");
+    assert_eq!(versions.len(), 2, "the old content is listed once");
+}
+
+#[test]
+fn a_file_created_after_its_folder_was_moved_never_had_the_old_path() {
+    let f = Fixture::new();
+    f.mkdir("/a");
+    f.put("/a/before", "text");
+    f.mv("/a", "/b");
+    f.put("/b/after", "text");
+    let count = |at| f.drive.history().versions(&path(at)).map(|all| all.len()).map_err(|error| error.kind());
+    assert_eq!(count("/a/after"), Err(ErrorKind::NotFound));
+    assert_eq!((count("/a/before"), count("/b/after")), (Ok(1), Ok(1)));
+    f.mv("/b", "/a");
+    assert_eq!(count("/a/after"), Ok(1));
 }

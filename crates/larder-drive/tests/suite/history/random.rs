@@ -4,6 +4,7 @@
 use super::{Fixture, path};
 use larder_drive::RestorePoint;
 use proptest::prelude::*;
+use proptest::test_runner::TestCaseResult;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
@@ -60,60 +61,81 @@ impl Fixture {
     }
 }
 
-proptest! {
-    /// Whatever happens before and after: every content that a path had is among its versions, a deleted
-    /// folder is restored as it was, and all folders can be seen as they were at any time.
-    #[test]
-    fn no_content_of_a_path_is_lost(
-        before in prop::collection::vec(step(), 1..30),
-        after in prop::collection::vec(step(), 0..15),
-        victim in 0..2usize,
-    ) {
-        let f = Fixture::new();
-        let mut held: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        let mut snapshots = Vec::new();
-        for (number, step) in before.iter().chain(&after).enumerate() {
-            f.step(step);
-            if number + 1 == before.len() {
-                let top = PATHS[victim];
-                if f.drive.resolve(&path(top)).is_ok_and(|node| node.is_folder()) {
-                    f.pass(3600);
-                    let tree = f.tree();
-                    f.rm(top);
-                    f.pass(3600);
-                    f.restore(top, RestorePoint::Latest, None).expect("the path is restored");
-                    prop_assert_eq!(f.tree(), tree);
-                }
-            }
-            // Gives the next step a later time, so that times identify snapshots.
-            f.pass(1);
-            snapshots.push((f.drive.now(), f.tree()));
-            for (at, content) in f.tree() {
-                let contents = held.entry(at).or_default();
-                contents.extend(content.filter(|content| !contents.contains(content)));
+/// The steps before the deletion of a top folder, the steps after it, and the index of that folder.
+fn history() -> impl Strategy<Value = (Vec<Step>, Vec<Step>, usize)> {
+    (prop::collection::vec(step(), 1..30), prop::collection::vec(step(), 0..15), 0..2usize)
+}
+
+/// Whatever happens before and after: every content that a path had is among its versions, a deleted folder
+/// is restored as it was, and all folders can be seen as they were at any time.
+fn check(before: &[Step], after: &[Step], victim: usize) -> TestCaseResult {
+    let f = Fixture::new();
+    let mut held: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut snapshots = Vec::new();
+    for (number, step) in before.iter().chain(after).enumerate() {
+        f.step(step);
+        if number + 1 == before.len() {
+            let top = PATHS[victim];
+            if f.drive.resolve(&path(top)).is_ok_and(|node| node.is_folder()) {
+                f.pass(3600);
+                let tree = f.tree();
+                f.rm(top);
+                f.pass(3600);
+                f.restore(top, RestorePoint::Latest, None).expect("the path is restored");
+                prop_assert_eq!(f.tree(), tree);
             }
         }
-        for (at, contents) in held {
-            let versions = f.drive.history().versions(&path(&at)).expect("path has versions");
-            for content in contents {
-                let is_there = versions.iter().any(|version| {
-                    version.node.is_file()
-                        && f.drive.reader(&version.node).is_ok_and(|reader| {
-                            reader.read(0, usize::MAX).is_ok_and(|bytes| bytes == content.as_bytes())
-                        })
-                });
-                prop_assert!(is_there, "{} of {}", content, at);
-            }
-        }
-        for (number, (time, tree)) in snapshots.into_iter().enumerate() {
-            prop_assert_eq!(&f.tree_at(time), &tree, "at {}", time.0);
-            for (at, content) in tree {
-                let Some(content) = content else { continue };
-                let copy = format!("/copy{number}{}", at.replace('/', "-"));
-                f.restore(&at, RestorePoint::At(time), Some(&copy)).expect("file existed at that time");
-                let copied = f.tree()[&copy].clone();
-                prop_assert_eq!(copied, Some(content), "{} at {}", at, time.0);
-            }
+        // Gives the next step a later time, so that times identify snapshots.
+        f.pass(1);
+        snapshots.push((f.drive.now(), f.tree()));
+        for (at, content) in f.tree() {
+            let contents = held.entry(at).or_default();
+            contents.extend(content.filter(|content| !contents.contains(content)));
         }
     }
+    for (at, contents) in held {
+        let versions = f.drive.history().versions(&path(&at)).expect("path has versions");
+        for content in contents {
+            let is_there = versions.iter().any(|version| {
+                version.node.is_file()
+                    && f.drive.reader(&version.node).is_ok_and(|reader| {
+                        reader.read(0, usize::MAX).is_ok_and(|bytes| bytes == content.as_bytes())
+                    })
+            });
+            prop_assert!(is_there, "{} of {}", content, at);
+        }
+    }
+    for (number, (time, tree)) in snapshots.into_iter().enumerate() {
+        prop_assert_eq!(&f.tree_at(time), &tree, "at {}", time.0);
+        for (at, content) in tree {
+            let Some(content) = content else { continue };
+            let copy = format!("/copy{number}{}", at.replace('/', "-"));
+            f.restore(&at, RestorePoint::At(time), Some(&copy)).expect("file existed at that time");
+            let copied = f.tree()[&copy].clone();
+            prop_assert_eq!(copied, Some(content), "{} at {}", at, time.0);
+        }
+    }
+    Ok(())
+}
+
+proptest! {
+    #[test]
+    fn no_content_of_a_path_is_lost((before, after, victim) in history()) {
+        check(&before, &after, victim)?;
+    }
+}
+
+/// The shrunk failure of `PROPTEST_RNG_SEED=2457094247`: `put /a; mv /a /b; mv /b /a`.
+#[test]
+fn a_file_that_is_moved_away_and_back_loses_no_content() {
+    let steps = [Step::Put(0, 0), Step::Move(0, 1), Step::Move(1, 0)];
+    check(&steps, &[], 0).expect("the property holds");
+}
+
+/// The shrunk failure of `PROPTEST_RNG_SEED=2196288679`: `mkdir /b; mkdir /a; mv /a /b/y; mv /b/y /a`.
+#[test]
+fn a_folder_that_is_moved_away_and_back_loses_no_content() {
+    let steps = [Step::Mkdir(1), Step::Mkdir(0), Step::Move(0, 9), Step::Move(9, 0)];
+    check(&steps, &[], 0).expect("the property holds");
+    check(&[Step::Put(2, 0)], &steps, 0).expect("the property holds");
 }
