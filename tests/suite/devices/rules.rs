@@ -173,8 +173,8 @@ fn invalid_rules_are_refused_with_the_mistake_marked() {
     let mount = world.device.mount().display().to_string();
     let refused = world.device.run(&["admin", "rules", "--in", &mount, "add", "exclude", "a/[b"], 30);
     assert_eq!(refused.code(), 2, "{}", refused.stderr);
-    assert!(refused.stderr.contains("\n  exclude a/[b\n            ^\n"), "{}", refused.stderr);
-    assert!(refused.stderr.contains("at character 11 opens a class"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("\n  exclude a/[b\n            ^^\n"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("at character 11 is not a valid pattern"), "{}", refused.stderr);
     let file = world.device.path("rules.txt");
     fs::write(&file, "pin Photos\nexlude Videos\n").expect("the file is written");
     let refused =

@@ -12,7 +12,7 @@ use larder_store::Catalog;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Maximum number of cached folders: 1 MiB with the maximum number of rules.
+/// Maximum number of cached folders: each holds a path of at most 4 KiB.
 const KEPT_MAX: usize = 128;
 /// Folders whose depth is a multiple of this stay in the cache.
 const LANDMARK: usize = 32;

@@ -49,9 +49,17 @@ pub struct DeviceRules {
 }
 
 impl DeviceRules {
-    /// Parses rules. If this release does not understand them, `before` stays in force.
+    /// Parses rules. An invalid pattern disables only its own rule. If this release does not understand the
+    /// text at all, `before` stays in force.
     fn read(ruled: RulesRecord, before: &Rules) -> Self {
-        let rules = ruled.text.parse().unwrap_or_else(|error| {
+        let parsed = ruled.text.parse::<Rules>().or_else(|error| {
+            let rules = Rules::parse_stored(&ruled.text);
+            if rules.is_ok() {
+                tracing::warn!(%error, "a rule has an invalid pattern and matches nothing");
+            }
+            rules
+        });
+        let rules = parsed.unwrap_or_else(|error| {
             tracing::warn!(%error, "parsing the new rules failed; keeping the previous ones");
             before.clone()
         });

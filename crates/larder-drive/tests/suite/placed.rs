@@ -116,6 +116,12 @@ fn excluded_nodes_are_neither_listed_nor_found() {
 }
 
 #[test]
+fn a_stored_rule_with_an_invalid_pattern_leaves_the_others_in_force() {
+    let f = fixture("exclude *\\xE9\nexclude a\nexclude films", &TREE);
+    assert_eq!(f.paths(&f.seen), ["/note"]);
+}
+
+#[test]
 fn no_change_creates_or_replaces_a_hidden_node() {
     let f = fixture("exclude films\nexclude *.iso", &TREE);
     let root = NodeId::ROOT;

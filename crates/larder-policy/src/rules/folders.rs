@@ -4,7 +4,7 @@
 //! list changes. They come after the folders, so that they keep their effect.
 
 use super::{Pattern, Placement, Rule, Rules};
-use larder_core::{DrivePath, Name, NodeKind, Result};
+use larder_core::{DrivePath, NodeKind, Result};
 
 /// A folder that a device shows or hides.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,15 +133,6 @@ fn folder_of(rule: &Rule) -> Option<DrivePath> {
     let path = rule.path().filter(|_| rule.placement != Placement::Pinned)?;
     let is_text = path.names().iter().all(|name| std::str::from_utf8(name.as_bytes()).is_ok());
     is_text.then_some(path)
-}
-
-impl Rule {
-    /// Returns the path of a rule that is for a single path, and `None` for other rules.
-    pub fn path(&self) -> Option<DrivePath> {
-        let names = self.pattern.path()?;
-        let names = names.iter().map(|name| Name::new(&name.composed).ok());
-        names.collect::<Option<Vec<Name>>>().map(DrivePath::from)
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Parses and prints rules as lines of text. Servers store rules as this text, so later releases must still
 //! parse it.
 
+use super::pattern::Fault;
 use super::{Pattern, Placement, Rule, Rules};
 use larder_core::{Error, Result};
 use std::fmt;
@@ -31,37 +32,47 @@ impl FromStr for Rule {
     type Err = Error;
 
     fn from_str(line: &str) -> Result<Self> {
-        let invalid_word = |at: usize, len: usize, why: &str| {
-            let word = &line[at..at + len];
-            let character = line[..at].chars().count() + 1;
-            let marks = "^".repeat(word.chars().count().max(1));
-            let marked = format!("  {line}\n  {}{marks}", " ".repeat(character - 1));
-            Error::invalid(format!(
-                "invalid rule {line:?}: {word:?} at character {character} {why}\n{marked}"
-            ))
-        };
-        let words = words(line).map_err(|at| {
-            invalid_word(at, line.len() - at, "has no closing quote before a blank or the end")
-        })?;
-        let mut words = words.into_iter();
-        let (at, word) = words.next().unwrap_or((line.len(), ""));
-        let placement = PLACEMENTS.iter().find(|(name, _)| *name == word).map(|(_, placement)| *placement);
-        let placement = placement.ok_or_else(|| {
-            invalid_word(at, word.len(), "is not a placement; expected pin, on-demand or exclude")
-        })?;
-        let (start, pattern) = words.next().ok_or_else(|| {
-            invalid_word(line.len(), 0, "is not a pattern; expected a folder such as Photos, or a glob")
-        })?;
-        let pattern = Pattern::read(pattern).map_err(|(at, len, why)| invalid_word(start + at, len, &why))?;
-        let include_subfolders = match words.next() {
-            None => true,
-            Some((_, NO_SUBFOLDERS)) => false,
-            Some((at, word)) => return Err(invalid_word(at, word.len(), UNKNOWN)),
-        };
-        match words.next() {
-            None => Ok(Self { pattern, include_subfolders, placement }),
-            Some((at, word)) => Err(invalid_word(at, word.len(), UNKNOWN)),
-        }
+        rule(line, Pattern::read)
+    }
+}
+
+/// Parses a rule that a device already has. An invalid pattern is not an error, and matches nothing.
+pub(super) fn stored_rule(line: &str) -> Result<Rule> {
+    rule(line, |text| Ok(Pattern::read(text).unwrap_or_else(|_| Pattern::invalid(text))))
+}
+
+fn rule(line: &str, read_pattern: fn(&str) -> Result<Pattern, Fault>) -> Result<Rule> {
+    let invalid_word = |at: usize, len: usize, why: &str| {
+        let word = &line[at..at + len];
+        let character = line[..at].chars().count() + 1;
+        let marks = "^".repeat(word.chars().count().max(1));
+        let marked = format!("  {line}\n  {}{marks}", " ".repeat(character - 1));
+        Error::invalid(format!("invalid rule {line:?}: {word:?} at character {character} {why}\n{marked}"))
+    };
+    let words = words(line)
+        .map_err(|at| invalid_word(at, line.len() - at, "has no closing quote before a blank or the end"))?;
+    let mut words = words.into_iter();
+    let (at, word) = words.next().unwrap_or((line.len(), ""));
+    let placement = PLACEMENTS.iter().find(|(name, _)| *name == word).map(|(_, placement)| *placement);
+    let placement = placement.ok_or_else(|| {
+        invalid_word(at, word.len(), "is not a placement; expected pin, on-demand or exclude")
+    })?;
+    let (start, pattern) = words.next().ok_or_else(|| {
+        invalid_word(
+            line.len(),
+            0,
+            "is not a pattern; expected a folder such as Photos, or a pattern such as *.iso",
+        )
+    })?;
+    let pattern = read_pattern(pattern).map_err(|(at, len, why)| invalid_word(start + at, len, &why))?;
+    let include_subfolders = match words.next() {
+        None => true,
+        Some((_, NO_SUBFOLDERS)) => false,
+        Some((at, word)) => return Err(invalid_word(at, word.len(), UNKNOWN)),
+    };
+    match words.next() {
+        None => Ok(Rule { pattern, include_subfolders, placement }),
+        Some((at, word)) => Err(invalid_word(at, word.len(), UNKNOWN)),
     }
 }
 
@@ -73,17 +84,17 @@ impl FromStr for Rules {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        Rules::new(rules(text)?)
+        Rules::new(rules(text, str::parse)?)
     }
 }
 
 /// Parses the rules of a text, without a limit on their number.
-pub(super) fn rules(text: &str) -> Result<Vec<Rule>> {
+pub(super) fn rules(text: &str, parse: fn(&str) -> Result<Rule>) -> Result<Vec<Rule>> {
     let mut rules = Vec::new();
     for (index, line) in text.lines().enumerate() {
         let line = line.trim();
         if !line.is_empty() && !line.starts_with('#') {
-            let rule = line.parse();
+            let rule = parse(line);
             rules.push(rule.map_err(|error: Error| Error::invalid(format!("line {}: {error}", index + 1)))?);
         }
     }

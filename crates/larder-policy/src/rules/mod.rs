@@ -12,28 +12,26 @@
 
 mod change;
 mod folders;
-mod glob;
 mod line;
-mod name_pattern;
+mod match_path;
 mod pattern;
+mod wildcard;
 
 pub use change::RulesChange;
 pub use folders::{FolderList, FoldersChange, SyncFolder, with_folders, with_placement};
-pub use pattern::{GLOB_NAMES_MAX, PATTERN_BYTES_MAX, Pattern};
+pub use pattern::{PATTERN_BYTES_MAX, Pattern};
 
 use larder_core::{DrivePath, Error, Name, NodeKind, Result};
-use name_pattern::PreparedName;
-use pattern::{Progress, prepared_name, prepared_names};
-use std::sync::Arc;
+use match_path::MatchPath;
+use std::sync::{Arc, OnceLock};
 
 /// The most rules of a device. The time to match a path grows with their number.
 pub const RULES_MAX: usize = 1000;
-/// The highest cost of matching all rules against one name, in comparisons of about 20 ns: 0.4 ms.
+/// The highest total cost of a device's rules, in comparisons of about 20 ns for each name that is matched.
 ///
-/// A rule costs 1 for each name in it, plus 16 if text between stars has to be searched for, plus
-/// 16 for each character of a piece between stars that contains `?` or a class. A thousand rules
-/// such as `*part*` still fit.
-pub const COST_MAX: usize = 20_000;
+/// A plain path costs 1, a pattern such as `*.iso` about 40, and one such as `Work/**/*.o` about 250.
+/// Patterns whose matcher could need a lot of memory cost more.
+pub const COST_MAX: usize = 4000;
 
 /// The treatment of a path on a device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -68,21 +66,9 @@ impl Rule {
         Ok(Self { pattern, include_subfolders: true, placement: Placement::Pinned })
     }
 
-    fn matches(&self, progress: &Progress, is_folder: bool) -> bool {
-        let above = if self.include_subfolders { progress.above() } else { progress.parent() && !is_folder };
-        progress.at() || above
-    }
-
-    /// Returns true if the rule may match something below the folder of `progress`.
-    fn may_match_below(&self, progress: &Progress) -> bool {
-        let above = self.include_subfolders && progress.above();
-        progress.at() || above || self.pattern.may_match_below(progress)
-    }
-
-    /// Returns true if the rule matches everything below the folder of `progress`.
-    fn matches_all_below(&self, progress: &Progress) -> bool {
-        self.include_subfolders
-            && (progress.at() || progress.above() || self.pattern.matches_children(progress))
+    /// Returns the path of a rule that is for a single path, and `None` for other rules.
+    pub fn path(&self) -> Option<DrivePath> {
+        self.pattern.path()
     }
 }
 
@@ -120,14 +106,21 @@ impl Decision {
 /// assert_eq!((decision.placement, decision.rule), (Placement::Pinned, Some(1)));
 /// # Ok::<(), larder_core::Error>(())
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Rules {
     rules: Arc<[Rule]>,
-    /// False for each rule that no longer decides anything: it names a single path, and a later rule
-    /// covers that path and everything below it. Such a rule does not keep an excluded folder visible.
-    is_alive: Arc<[bool]>,
+    /// Caches [`Rules::is_overruled`] for each rule.
+    overruled: Arc<[OnceLock<bool>]>,
     cost: usize,
 }
+
+impl PartialEq for Rules {
+    fn eq(&self, other: &Self) -> bool {
+        self.rules == other.rules
+    }
+}
+
+impl Eq for Rules {}
 
 impl Rules {
     /// Creates the rules from a list in order.
@@ -141,15 +134,9 @@ impl Rules {
                 rules.len()
             )));
         }
-        let is_overruled = |(index, rule): (usize, &Rule)| {
-            let path = rule.pattern.path()?;
-            let is_later =
-                |rule: &Rule| rule.include_subfolders && rule.matches(&rule.pattern.match_path(&path), true);
-            Some(rules[index + 1..].iter().any(is_later))
-        };
-        let is_alive = rules.iter().enumerate().map(|rule| is_overruled(rule) != Some(true)).collect();
-        let cost = rules.iter().map(|rule| rule.pattern.cost()).sum();
-        Ok(Self { rules: rules.into(), is_alive, cost })
+        let overruled = rules.iter().map(|_| OnceLock::new()).collect();
+        let cost = rules.iter().map(|rule| rule.pattern.cost()).fold(0, usize::saturating_add);
+        Ok(Self { rules: rules.into(), overruled, cost })
     }
 
     /// Returns the rules in order.
@@ -171,7 +158,7 @@ impl Rules {
     ///
     /// [`Rules::from_str`]: std::str::FromStr::from_str
     pub fn parse_checked(text: &str) -> Result<Self> {
-        let rules = line::rules(text)?;
+        let rules = line::rules(text, str::parse)?;
         let mut cost = 0;
         for (index, rule) in rules.iter().enumerate() {
             cost += rule.pattern.cost();
@@ -179,56 +166,61 @@ impl Rules {
                 let number = index + 1;
                 return Err(Error::invalid(format!(
                     "rule {number}: {rule}: matching it and the rules before it takes too long; \
-                     use fewer rules with text or ? between two *"
+                     use fewer rules with wildcards, and few ? or [ after a *"
                 )));
             }
         }
         Self::new(rules)
     }
 
-    /// Returns the decision for `path`, which is of type `kind`. Takes time proportional to the number of
-    /// rules and to the length of the path. For many names in one folder, [`Rules::within`] is faster.
+    /// Parses rules that a device already has. A rule whose pattern is no longer valid keeps its number and
+    /// matches nothing, so that the other rules stay in force.
+    ///
+    /// # Errors
+    /// `Invalid` for a line that is not a placement followed by a pattern, and for too many rules.
+    pub fn parse_stored(text: &str) -> Result<Self> {
+        Self::new(line::rules(text, line::stored_rule)?)
+    }
+
+    /// Returns the decision for `path`, which is of type `kind`. Matches the rules against every folder on
+    /// the path, so [`Rules::within`] is faster for many names in one folder.
     pub fn placement(&self, path: &DrivePath, kind: NodeKind) -> Decision {
-        let names = prepared_names(path);
-        self.decide(|index| self.rules[index].pattern.match_path(&names), kind, path.is_root())
+        match path.names().split_last() {
+            Some((name, folder)) => self.within_names(folder).placement(name, kind),
+            None => self.within_names(&[]).folder_decision(),
+        }
     }
 
     /// Returns a matcher for the names in `folder`.
     pub fn within(&self, folder: &DrivePath) -> FolderRules {
-        let names = prepared_names(folder);
-        let progress = self.rules.iter().map(|rule| rule.pattern.match_path(&names)).collect();
-        FolderRules { rules: self.clone(), progress }
+        self.within_names(folder.names())
     }
 
-    /// Returns the decision for the path to which `progress` has matched each rule, by index.
-    fn decide(&self, progress: impl Fn(usize) -> Progress, kind: NodeKind, is_root: bool) -> Decision {
-        let is_folder = kind == NodeKind::Folder;
-        let indexes = (0..self.rules.len()).rev();
-        let rule = indexes.into_iter().find(|index| self.rules[*index].matches(&progress(*index), is_folder));
-        let placement = rule.map_or(Placement::default(), |rule| self.rules[rule].placement);
-        let is_excluded_folder = is_folder && placement == Placement::Excluded;
-        let is_passage = is_excluded_folder && (is_root || self.may_show_below(progress));
-        Decision { placement, rule, is_passage }
+    fn within_names(&self, names: &[Name]) -> FolderRules {
+        let mut within =
+            FolderRules { rules: self.clone(), path: MatchPath::default(), inherited: None, direct: None };
+        within.match_folder();
+        for name in names {
+            within.path.push(name.as_bytes());
+            within.match_folder();
+        }
+        within
     }
 
     /// Returns true if `self` and `other` may decide differently about something below `folder`.
     pub fn may_differ_below(&self, other: &Rules, folder: &DrivePath) -> bool {
-        let own = &self.rules[..];
-        let others = &other.rules[..];
-        let same = own.iter().zip(others).take_while(|(a, b)| a == b).count();
-        let own = &own[same..];
-        let others = &others[same..];
-        let last = own.iter().rev().zip(others.iter().rev()).take_while(|(a, b)| a == b).count();
-        let names = prepared_names(folder);
-        let mut rest = own[..own.len() - last].iter().chain(&others[..others.len() - last]);
-        rest.any(|rule| rule.may_match_below(&rule.pattern.match_path(&names)))
+        let same_start = self.rules.iter().zip(other.rules.iter()).take_while(|(a, b)| a == b).count();
+        let from_end = self.rules[same_start..].iter().rev().zip(other.rules[same_start..].iter().rev());
+        let same_end = from_end.take_while(|(a, b)| a == b).count();
+        [self, other].into_iter().any(|rules| {
+            let within = rules.within(folder);
+            (same_start..rules.rules.len() - same_end).any(|index| within.may_decide_below(index))
+        })
     }
 
     /// Returns true if something below `folder` may be pinned.
     pub fn may_pin_below(&self, folder: &DrivePath) -> bool {
-        let names = prepared_names(folder);
-        let mut rules = self.rules.iter().filter(|rule| rule.placement == Placement::Pinned);
-        rules.any(|rule| rule.may_match_below(&rule.pattern.match_path(&names)))
+        self.within(folder).may_place_below(Placement::Pinned)
     }
 
     /// Returns true if there are no rules, so that every path is on-demand.
@@ -236,19 +228,22 @@ impl Rules {
         self.rules.is_empty()
     }
 
-    /// Returns true if something below a folder may be shown. The last rule that covers everything
-    /// there, or that may show something there, decides.
-    fn may_show_below(&self, progress: impl Fn(usize) -> Progress) -> bool {
-        for (index, rule) in self.rules.iter().enumerate().rev() {
-            if rule.placement == Placement::Excluded {
-                if rule.matches_all_below(&progress(index)) {
-                    return false;
-                }
-            } else if self.is_alive[index] && rule.may_match_below(&progress(index)) {
-                return true;
-            }
-        }
-        true
+    /// Returns the rules that come after the one at `index`, or all of them for `None`, the last one first.
+    fn after(&self, index: Option<usize>) -> impl Iterator<Item = (usize, &Rule)> {
+        self.rules.iter().enumerate().skip(index.map_or(0, |index| index + 1)).rev()
+    }
+
+    /// Returns true if a rule names a single path, and a later rule covers that path and everything below it.
+    /// Such a rule does not keep an excluded folder visible.
+    fn is_overruled(&self, index: usize) -> bool {
+        *self.overruled[index].get_or_init(|| {
+            self.rules[index].path().is_some_and(|path| self.within(&path).inherited > Some(index))
+        })
+    }
+
+    fn decision(&self, rule: Option<usize>) -> Decision {
+        let placement = rule.map_or(Placement::default(), |rule| self.rules[rule].placement);
+        Decision { placement, rule, is_passage: false }
     }
 }
 
@@ -256,33 +251,87 @@ impl Rules {
 #[derive(Clone, Debug)]
 pub struct FolderRules {
     rules: Rules,
-    progress: Box<[Progress]>,
+    path: MatchPath,
+    /// The last rule that includes subfolders and matches this folder or one above it. Earlier rules have no
+    /// effect below the folder.
+    inherited: Option<usize>,
+    /// The last rule after `inherited` that matches this folder without its subfolders.
+    direct: Option<usize>,
 }
 
 impl FolderRules {
-    /// Returns the decision for `name` in the folder. Takes time proportional to the number of
-    /// rules, regardless of the length of the folder's path.
+    /// Returns the decision for `name` in the folder, without matching the folders above it again.
     pub fn placement(&self, name: &Name, kind: NodeKind) -> Decision {
-        let name = prepared_name(name);
-        self.rules.decide(|index| self.step(index, &name), kind, false)
+        if kind == NodeKind::Folder {
+            return self.enter(name).folder_decision();
+        }
+        let path = self.path.join(name.as_bytes());
+        let of_folder = self.direct.or(self.inherited);
+        let own = self.rules.after(of_folder).find(|(_, rule)| rule.pattern.matches(&path, false));
+        self.rules.decision(own.map(|(index, _)| index).or(of_folder))
     }
 
     /// Returns the matcher for the subfolder `name`. Takes as long as [`FolderRules::placement`].
     pub fn enter(&self, name: &Name) -> FolderRules {
-        let name = prepared_name(name);
-        let progress = (0..self.progress.len()).map(|index| self.step(index, &name)).collect();
-        FolderRules { rules: self.rules.clone(), progress }
+        let mut within = self.clone();
+        within.path.push(name.as_bytes());
+        within.match_folder();
+        within
     }
 
     /// Returns true if something below the folder may be hidden.
     pub fn may_hide(&self) -> bool {
-        let mut rules = self.rules.rules.iter().zip(&self.progress);
-        rules.any(|(rule, at)| rule.placement == Placement::Excluded && rule.may_match_below(at))
+        self.may_place_below(Placement::Excluded)
     }
 
-    fn step(&self, index: usize, name: &PreparedName) -> Progress {
-        let mut progress = self.progress[index];
-        self.rules.rules[index].pattern.step(&mut progress, name);
-        progress
+    /// Updates `inherited` and `direct` after `path` has moved one folder down.
+    fn match_folder(&mut self) {
+        self.direct = None;
+        for (index, rule) in self.rules.after(self.inherited) {
+            if rule.pattern.matches(&self.path, true) {
+                if rule.include_subfolders {
+                    self.inherited = Some(index);
+                    return;
+                }
+                self.direct = self.direct.or(Some(index));
+            }
+        }
+    }
+
+    /// Returns the decision for the folder itself.
+    fn folder_decision(&self) -> Decision {
+        let decision = self.rules.decision(self.direct.or(self.inherited));
+        let is_excluded = decision.placement == Placement::Excluded;
+        Decision { is_passage: is_excluded && (self.path.is_root() || self.may_show_below()), ..decision }
+    }
+
+    /// Returns true if the rule at `index` may be the last one that matches something below the folder.
+    fn may_decide_below(&self, index: usize) -> bool {
+        let rule = Some(index);
+        if rule == self.inherited || rule == self.direct {
+            return true;
+        }
+        rule > self.inherited && self.rules.rules[index].pattern.may_match_below(&self.path)
+    }
+
+    fn may_place_below(&self, placement: Placement) -> bool {
+        self.rules
+            .after(None)
+            .any(|(index, rule)| rule.placement == placement && self.may_decide_below(index))
+    }
+
+    /// Returns true if something below the folder may be shown. The last rule that hides everything there, or
+    /// that may show something there, decides.
+    fn may_show_below(&self) -> bool {
+        for (index, rule) in self.rules.after(self.inherited) {
+            if rule.placement == Placement::Excluded {
+                if rule.include_subfolders && rule.pattern.matches_children(&self.path) {
+                    return false;
+                }
+            } else if self.may_decide_below(index) && !self.rules.is_overruled(index) {
+                return true;
+            }
+        }
+        self.rules.decision(self.inherited).placement != Placement::Excluded
     }
 }

@@ -115,7 +115,7 @@ pub(crate) fn folders(call: &ApiCall) -> Outcome {
     let text = query.text("path")?.unwrap_or_default();
     let path = path_in_text("path", &text)?;
     let (device, entered) = device_in(call, call.param("id"), query.filled("project")?.as_deref())?;
-    let rules = rules::read(&entered.drive, &device.id)?.text.parse::<Rules>()?.within(&path);
+    let rules = Rules::parse_stored(&rules::read(&entered.drive, &device.id)?.text)?.within(&path);
     // A device that asks sees only what its own rules show, as everywhere else.
     let drive = enter_project(&call.team, call.by()?, &entered.id, ProjectAction::Read)?.drive;
     let folder = drive.resolve(&path)?.id;
@@ -174,7 +174,7 @@ impl FolderSize {
 }
 
 fn shown(device: &Token, ruled: &RulesRecord) -> Result<RuleList> {
-    let rules: Rules = ruled.text.parse()?;
+    let rules = Rules::parse_stored(&ruled.text)?;
     let entry = |rule: &Rule| RuleEntry {
         text: rule.to_string(),
         path: rule.path().as_ref().map(larder_core::DrivePath::to_text),

@@ -102,7 +102,7 @@ pub(super) fn device_in(
 }
 
 fn shown(device: &Token, ruled: &RulesRecord, removed: &[Rule]) -> Result<Selection> {
-    let list = ruled.text.parse::<Rules>()?.folders()?;
+    let list = Rules::parse_stored(&ruled.text)?.folders()?;
     let texts = |rules: &[Rule]| rules.iter().map(Rule::to_string).collect();
     Ok(Selection {
         device_id: device.id.clone(),

@@ -41,7 +41,7 @@ impl DevicePins {
                 break;
             }
             // Rules of a later release pin nothing that this one could name.
-            let rules: Rules = text.parse().unwrap_or_default();
+            let rules = Rules::parse_stored(&text).unwrap_or_default();
             if rules.may_pin_below(&DrivePath::default()) {
                 pins.devices.push((PinningDevice { id: device.id, name: device.name }, rules));
             }

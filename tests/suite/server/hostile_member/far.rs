@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 /// Number of nested folders.
 const DEPTH: usize = 1000;
-/// Number of rules of a device: the maximum.
-const RULES: usize = 1000;
+/// Number of rules of a device: the most that the cost limit admits of the pattern below.
+const RULES: usize = 95;
 /// Number of symlinks, each of which leads to the next.
 const LINKS: usize = 40;
 /// Number of lists in an If header: the maximum.
@@ -45,7 +45,7 @@ fn ask(client: &mut Client, method: &str, path: &str, headers: &[(&str, &str)]) 
 #[test]
 fn rules_are_matched_once_for_each_name_of_a_deep_path() {
     let target = Target::new();
-    // The names contain all letters of the pattern, so that no rule can be excluded quickly.
+    // The names nearly match the pattern, so that every rule reads each name to its end.
     let deep = deep_folder(&target, "baaaaaaaa");
     let (mut device, _) = target.device(&mut target.viewer());
     let body =

@@ -6,8 +6,8 @@ use crate::support::load::assert_within;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-/// Number of rules of a device: the maximum.
-const RULES: usize = 1000;
+/// Number of rules of a device: the most that the cost limit admits of the pattern below.
+const RULES: usize = 88;
 /// Number of files in a folder, with names of 244 bytes.
 const FILES: usize = 1000;
 /// Time limit of a listing of them on an idle machine.
@@ -26,8 +26,11 @@ fn rules_of_a_viewers_device_do_not_delay_others() {
     }
     let (mut device, _) = target.device(&mut target.viewer());
     let near = format!("exclude **/*{}b\n", "a".repeat(40));
-    let update = serde_json::json!({ "text": near.repeat(RULES), "version": 0 }).to_string();
-    device.ok("PUT", "/api/v1/projects/home/devices/current/rules", &[JSON], update.as_bytes());
+    let update = |count| serde_json::json!({ "text": near.repeat(count), "version": 0 }).to_string();
+    let url = "/api/v1/devices/current/rules";
+    let refused = device.send("PUT", url, &[JSON], update(RULES + 1).as_bytes()).expect("the server answers");
+    assert_eq!(refused.status, 400);
+    device.ok("PUT", url, &[JSON], update(RULES).as_bytes());
     let mut listing = || {
         let started = Instant::now();
         let listed = device.ok("PROPFIND", "/dav/home/big/", &[("Depth", "1")], b"").text();
