@@ -4,6 +4,7 @@ mod cli;
 mod cluster;
 mod config;
 mod copy;
+#[path = "../support/mod.rs"]
 mod support;
 mod sync;
 mod two_servers;

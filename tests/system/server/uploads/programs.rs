@@ -70,7 +70,7 @@ fn the_curl_example_goes_on_after_a_lost_connection() {
 
 /// Returns a command that uploads with tus to the file `name`. It remembers unfinished uploads.
 fn tus_command(world: &World, interpreter: &str, program: &str, name: &str) -> Command {
-    let mut command = command(world, interpreter, &format!("tests/suite/server/uploads/{program}"));
+    let mut command = command(world, interpreter, &format!("tests/system/server/uploads/{program}"));
     command.arg(format!("{}/api/tus", world.url())).arg(&world.file).arg(name);
     command.arg(world.place.path("unfinished"));
     command

@@ -26,7 +26,7 @@ fn each_answer_of_the_api_is_as_described() {
     }
     let seed = number("LARDER_SCHEMA_SEED", SEED);
     println!("repeat with LARDER_SCHEMA_SEED={seed}");
-    let settings = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/server/schemathesis.toml");
+    let settings = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/server/schemathesis.toml");
     let mut command = Command::new("python3");
     command.args(["-m", "schemathesis.cli", "--config-file"]).arg(settings);
     command.arg("run").arg(format!("http://{}/api/openapi.json", server.address()));

@@ -15,7 +15,7 @@ const LIMIT_S: u64 = 300;
 
 /// Unpacks the archive into a new place. `data` becomes its data directory.
 pub fn unpack(place: Place, data: &str) -> Place {
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suite/server/old_data/drives.tar.gz");
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/server/old_data/drives.tar.gz");
     let folder = place.path("").display().to_string();
     ok("tar", &["-xzf", archive, "--xattrs", "-C", &folder], LIMIT_S);
     fs::rename(place.path(data), place.data()).expect("the directory is renamed");
