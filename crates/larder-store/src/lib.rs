@@ -10,7 +10,6 @@
 pub mod capacity;
 pub mod catalog;
 pub mod chunks;
-pub mod conformance;
 pub mod faulty;
 mod held_cache;
 pub mod kv;

@@ -47,7 +47,7 @@ use larder_core::{ErrorKind, Name, Node, NodeId, OpId, Result};
 /// their methods, too.
 ///
 /// # Guarantees
-/// An implementation must give these. [`conformance::catalog`](crate::conformance::catalog) tests those that
+/// An implementation must give these. The conformance suite in `tests/` checks those that
 /// need no crash.
 /// 1. **A root.** A new catalog has the folder [`NodeId::ROOT`].
 /// 2. **Commits are atomic.** All operations take effect, with their history, records and entries in the

@@ -182,21 +182,12 @@ impl<S: Transactional> Transactional for Faulty<S> {
 mod tests {
     use super::*;
     use crate::catalog::Durability;
-    use crate::conformance;
     use crate::kv_catalog::KvCatalog;
     use crate::log::{LogParts, LogSettings, LogStore};
     use crate::memory::{MemoryChunks, MemoryKv};
     use crate::{Capacity, CapacityStore};
     use larder_core::ErrorKind;
     use std::sync::Arc;
-
-    #[test]
-    fn without_rules_every_call_reaches_the_store_below() {
-        conformance::chunk_store(|| Faulty::new(MemoryChunks::default(), Faults::default()));
-        let catalog =
-            || KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
-        conformance::catalog(|| Faulty::new(catalog(), Faults::default()));
-    }
 
     #[test]
     fn catalog_calls_with_a_default_reach_the_catalog_below() {

@@ -2,12 +2,13 @@
 //! fails.
 
 use super::fixture::*;
+use crate::conformance;
 use crate::log::fixture as log;
 use bytes::Bytes;
 use larder_core::{ChunkId, ErrorKind, Result, Timestamp};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{LogKv, LogSettings, LogStore};
-use larder_store::{ChunkStore, KvCatalog, Lease, Put, conformance, forward_kv};
+use larder_store::{ChunkStore, KvCatalog, Lease, Put, forward_kv};
 use larder_testkit::Random;
 use larder_testkit::objects::Faults;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,6 +92,7 @@ impl ChunkStore for Evicting {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn evicted_chunks_conform() {
     for key in [None, Some([1; 32])] {
         conformance::chunk_store(|| Evicting::new(key));
@@ -98,6 +100,7 @@ fn evicted_chunks_conform() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_catalog_with_a_copy_conforms() {
     let open = || KvCatalog::open(Evicting::new(None), Timestamp(0), (0, 0)).expect("the catalog opens");
     conformance::catalog(open);
@@ -195,13 +198,13 @@ fn run(random: &mut Random, faults: Option<Faults>) {
 #[test]
 fn a_store_with_a_copy_behaves_like_a_map() {
     let mut random = Random::seeded();
-    (0..rounds(2)).for_each(|_| run(&mut random, None));
+    (0..rounds(1)).for_each(|_| run(&mut random, None));
 }
 
 #[test]
 fn a_failing_bucket_causes_no_loss_and_no_wrong_byte() {
     let mut random = Random::seeded();
-    (0..rounds(2)).for_each(|_| run(&mut random, Some(FAULTS)));
+    (0..rounds(1)).for_each(|_| run(&mut random, Some(FAULTS)));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use super::history::{purge, unlink};
 use super::{Case, ROOT, Session, name, place, set_content};
-use crate::catalog::{Expect, KnownSize, Op};
 use larder_core::{ErrorKind, Result};
+use larder_store::catalog::{Expect, KnownSize, Op};
 
 pub(super) const CASES: &[Case] = &[
     ("a commit stays within its quota", a_commit_stays_within_its_quota),

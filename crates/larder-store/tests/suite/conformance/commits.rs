@@ -2,10 +2,10 @@
 
 use super::history::unlink;
 use super::{Case, ROOT, Session, create, name, new_node, place, set_content};
-use crate::catalog::{
+use larder_core::{ErrorKind, NodeId, NodeKind, OpId, RANGE_BITS, Timestamp};
+use larder_store::catalog::{
     Attrs, CatalogChange, Commit, Cursor, Durability, Expect, NewNode, Op, RawTable, Unlink,
 };
-use larder_core::{ErrorKind, NodeId, NodeKind, OpId, RANGE_BITS, Timestamp};
 
 pub(super) const CASES: &[Case] = &[
     ("commits are atomic", commits_are_atomic),

@@ -1,10 +1,10 @@
 //! Attributes, extended attributes and records.
 
 use super::{Case, ROOT, Session, set_content};
-use crate::catalog::{
+use larder_core::{ErrorKind, NodeId, Timestamp};
+use larder_store::catalog::{
     Attrs, Op, RECORD_MAX_BYTES, RawTable, XATTR_MAX_BYTES, XATTR_NAME_MAX_BYTES, XattrMode,
 };
-use larder_core::{ErrorKind, NodeId, Timestamp};
 
 pub(super) const CASES: &[Case] = &[
     ("attributes change one by one", attributes_change_one_by_one),

@@ -1,13 +1,15 @@
 //! Runs the conformance suite with every backend.
 
+use crate::conformance;
 use larder_core::{ChunkId, Name, NodeContent, NodeId, NodeKind, ProjectNumber, Timestamp};
 use larder_store::catalog::{CatalogFeed, CatalogOverview, Counts, Cursor, NewNode};
+use larder_store::faulty::{Faults, Faulty};
 use larder_store::kv::Kv;
 use larder_store::log::{LogKv, LogParts, LogSettings, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{
     Catalog, ChunkStore, Commit, Durability, KvCatalog, Leases, Op, ProjectKv, ProjectStore, Projects,
-    conformance, forward_kv,
+    forward_kv,
 };
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -67,12 +69,20 @@ fn log_chunks() {
 
 #[test]
 fn log_catalog() {
-    for key in [None, Some([1; 32])] {
-        conformance::catalog(|| {
-            let folder = folder();
-            over(Owned(log(&folder, key).kv(), folder))
-        });
-    }
+    check_log_catalog(None);
+}
+
+#[test]
+#[ignore = "slow; tests/run runs it"]
+fn encrypted_log_catalog() {
+    check_log_catalog(Some([1; 32]));
+}
+
+fn check_log_catalog(key: Option<[u8; 32]>) {
+    conformance::catalog(|| {
+        let folder = folder();
+        over(Owned(log(&folder, key).kv(), folder))
+    });
 }
 
 /// The catalog of `home` beside a project that is tested, and what it had before.
@@ -173,4 +183,10 @@ fn log_project_chunks() {
             project_chunks(&Projects::open(home, store, leases).expect("the catalog opens"), project)
         });
     }
+}
+
+#[test]
+fn a_faulty_store_without_rules_passes_every_call_on() {
+    conformance::chunk_store(|| Faulty::new(MemoryChunks::default(), Faults::default()));
+    conformance::catalog(|| Faulty::new(over(MemoryKv::default()), Faults::default()));
 }

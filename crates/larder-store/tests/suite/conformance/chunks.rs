@@ -1,9 +1,9 @@
 //! The promises of every chunk store.
 
 use super::ChunkCase;
-use crate::chunks::{ChunkStore, Put};
 use bytes::Bytes;
 use larder_core::{ChunkId, ErrorKind, chunker};
+use larder_store::chunks::{ChunkStore, Put};
 
 pub(super) const CASES: &[ChunkCase] = &[
     ("stored chunks are returned", stored_chunks_are_returned),

@@ -1,9 +1,9 @@
 //! Locks: which commits and other locks they refuse, and which commits end them.
 
 use super::{Case, ROOT, Session, create, name, place, set_content};
-use crate::catalog::{Commit, Durability, Expect, Op, Replace, Unlink};
-use crate::locks::{HeldLock, Lock, LockHolder, LockOp};
 use larder_core::{ErrorKind, NodeId, NodeKind, Result, Timestamp};
+use larder_store::catalog::{Commit, Durability, Expect, Op, Replace, Unlink};
+use larder_store::locks::{HeldLock, Lock, LockHolder, LockOp};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! Versioned records: conditions, indexes, scans and limits.
 
 use super::{Case, ROOT, Session, head};
-use crate::catalog::{
+use larder_core::{ErrorKind, Timestamp};
+use larder_store::catalog::{
     Commit, Durability, Expect, INDEX_KEYS_MAX, NewRecord, Op, RECORD_EXPECTS_MAX, RECORD_KEY_MAX_BYTES,
     RECORD_MAX_BYTES, RECORD_OPS_MAX, RECORDS_PAGE_MAX, RecordRange, RecordScan, RecordTable, RecordVersion,
     VersionedRecord,
 };
-use larder_core::{ErrorKind, Timestamp};
 
 pub(super) const CASES: &[Case] = &[
     ("records are returned as they were stored", records_are_returned_as_stored),

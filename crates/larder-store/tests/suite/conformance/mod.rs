@@ -15,13 +15,13 @@ mod quota;
 mod stamps;
 mod versioned_records;
 
-use crate::catalog::{
-    Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Durability, Expect, KnownSize, NewNode, Op,
-};
-use crate::chunks::ChunkStore;
 use larder_core::{
     ChunkId, ErrorKind, Extent, Head, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp,
 };
+use larder_store::catalog::{
+    Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Durability, Expect, KnownSize, NewNode, Op,
+};
+use larder_store::chunks::ChunkStore;
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -30,7 +30,8 @@ pub fn chunk_store<S: ChunkStore + 'static>(mut make: impl FnMut() -> S) {
     shared_chunk_store(|| Arc::new(make()));
 }
 
-/// Does the same for a chunk store that its maker shares, as a [`ProjectStore`](crate::ProjectStore) does.
+/// Does the same for a chunk store that its maker shares, as a [`ProjectStore`](larder_store::ProjectStore)
+/// does.
 pub fn shared_chunk_store(mut make: impl FnMut() -> Arc<dyn ChunkStore>) {
     for (name, case) in chunks::CASES {
         println!("{name}");

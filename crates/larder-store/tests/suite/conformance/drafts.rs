@@ -3,8 +3,8 @@
 
 use super::history::{purge, unlink};
 use super::{Case, ROOT, Session, name, place, set_content};
-use crate::catalog::{CatalogChange, NewNode, Op, RawTable};
 use larder_core::{ErrorKind, NodeKind};
+use larder_store::catalog::{CatalogChange, NewNode, Op, RawTable};
 
 pub(super) const CASES: &[Case] = &[
     ("drafts become visible and leave no history", drafts_leave_no_history),

@@ -1,8 +1,8 @@
 //! Names and folders: creating, linking, removing, renaming.
 
 use super::{Case, ROOT, Session, create, name, place, set_content};
-use crate::catalog::{DirEntry, Op, Replace, Unlink, whole_pages};
 use larder_core::{ErrorKind, Location, NodeId, NodeKind, Timestamp};
+use larder_store::catalog::{DirEntry, Op, Replace, Unlink, whole_pages};
 
 pub(super) const CASES: &[Case] = &[
     ("a new catalog has only the root", new_catalog_has_only_the_root),

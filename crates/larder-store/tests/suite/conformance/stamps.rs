@@ -2,8 +2,8 @@
 
 use super::locks::{end, lock, take};
 use super::{Case, ROOT, Session, create, name, place, set_content};
-use crate::catalog::{Attrs, Catalog, Commit, Durability, Op, Replace, Unlink, XattrMode};
 use larder_core::{NodeId, NodeKind, Timestamp};
+use larder_store::catalog::{Attrs, Catalog, Commit, Durability, Op, Replace, Unlink, XattrMode};
 use std::collections::HashSet;
 
 pub(super) const CASES: &[Case] = &[

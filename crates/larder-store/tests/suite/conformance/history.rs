@@ -1,8 +1,8 @@
 //! The history: old contents, deleted nodes, how they come back and how they end.
 
 use super::{Case, ROOT, Session, head, name, place, set_content};
-use crate::catalog::{Commit, Counts, Durability, Expect, Op, Replace, Unlink, paged, whole_pages};
 use larder_core::{ErrorKind, NodeId, NodeKind, OpId, Timestamp};
+use larder_store::catalog::{Commit, Counts, Durability, Expect, Op, Replace, Unlink, paged, whole_pages};
 
 pub(super) const CASES: &[Case] = &[
     ("replaced contents are kept in order", replaced_contents_are_kept_in_order),

@@ -2,8 +2,8 @@
 
 use super::history::purge;
 use super::{Case, ROOT, Session, create, set_content};
-use crate::catalog::{Author, Commit, Durability, NodeTimes, Op};
 use larder_core::{DAY_NS, NodeId, NodeKind, Timestamp};
+use larder_store::catalog::{Author, Commit, Durability, NodeTimes, Op};
 
 const YEAR_NS: i64 = 365 * DAY_NS;
 
