@@ -1,8 +1,10 @@
 //! The form in which paths are compared with patterns.
 
-use super::PATTERN_BYTES_MAX;
 use std::borrow::Cow;
 use unicode_normalization::{UnicodeNormalization, is_nfc};
+
+/// The longest pattern, in bytes. Source: PATH_MAX of limits.h(0P) on Linux.
+pub const PATTERN_BYTES_MAX: usize = 4096;
 
 /// Returns a name in Unicode NFC, or unchanged if it is not valid UTF-8. macOS writes decomposed names and
 /// other systems composed ones, and a rule has to match both.

@@ -19,7 +19,8 @@ mod wildcard;
 
 pub use change::RulesChange;
 pub use folders::{FolderList, FoldersChange, SyncFolder, with_folders, with_placement};
-pub use pattern::{PATTERN_BYTES_MAX, Pattern};
+pub use match_path::PATTERN_BYTES_MAX;
+pub use pattern::Pattern;
 
 use larder_core::{DrivePath, Error, Name, NodeKind, Result};
 use match_path::MatchPath;

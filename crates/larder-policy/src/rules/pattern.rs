@@ -5,14 +5,11 @@
 //! gitignore(5) says, without negation. Braces are rejected, because git takes them literally while the
 //! `ignore` crate and rclone read them as alternatives.
 
-use super::match_path::{MatchPath, normalized};
+use super::match_path::{MatchPath, PATTERN_BYTES_MAX, normalized};
 use super::wildcard::Wildcard;
 use larder_core::{DrivePath, Error, Name, Result};
 use std::fmt::Write;
 use std::sync::Arc;
-
-/// The longest pattern, in bytes. Source: PATH_MAX of limits.h(0P) on Linux.
-pub const PATTERN_BYTES_MAX: usize = 4096;
 
 /// A pattern: its text and its parsed form.
 #[derive(Clone, Debug)]
