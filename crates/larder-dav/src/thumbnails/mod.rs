@@ -50,7 +50,7 @@ pub(crate) async fn answer(
     let file = node.clone();
     let make = move || match thumbnails {
         Some(thumbnails) if is_for(&drive, &file, edge)? => {
-            thumbnails.get(&FileContent { digest: digest(&file), reader: drive.reader(&file)? }, edge)
+            thumbnails.get(&FileContent { reader: drive.reader(&file)?, drive, file }, edge)
         }
         _ => Ok(None),
     };
@@ -85,13 +85,14 @@ fn digest(file: &Node) -> [u8; 16] {
 
 /// The content of a file, for a thumbnail.
 struct FileContent {
-    digest: [u8; 16],
+    drive: Arc<Drive>,
+    file: Node,
     reader: FileReader,
 }
 
 impl Content for FileContent {
     fn digest(&self) -> [u8; 16] {
-        self.digest
+        digest(&self.file)
     }
 
     fn size_bytes(&self) -> u64 {
@@ -99,6 +100,8 @@ impl Content for FileContent {
     }
 
     fn read(&self, offset: u64) -> Result<Bytes> {
+        // Fails at once if the device that hosts the file is unavailable, instead of at the read deadline.
+        self.drive.held().check_reachable(&self.file)?;
         let bytes = self.reader.stream(offset, self.reader.size_bytes())?;
         if bytes.is_empty() && offset < self.reader.size_bytes() {
             return Err(Error::corrupt("the file ends too early"));

@@ -38,16 +38,17 @@ impl ChunkSource for Paused {
 }
 
 /// Creates `d/film`, whose content only these devices have.
-fn create_held(server: &Server, devices: &[&str]) {
+fn create_held(server: &Server, devices: &[&str]) -> Arc<Paused> {
     let extents = vec![Extent { id: ChunkId::from_body(b"film"), len_bytes: 4 }];
     let head = Head { size_bytes: 4, allocated_bytes: 4, depth: 0, extents };
-    publish(server, devices, &head, &["film".to_owned()]);
+    publish(server, devices, &head, &["film".to_owned()])
 }
 
 /// Creates files in `d` with a content that only these devices have.
-fn publish(server: &Server, devices: &[&str], head: &Head, files: &[String]) {
+fn publish(server: &Server, devices: &[&str], head: &Head, files: &[String]) -> Arc<Paused> {
     let drive = &server.drive;
-    drive.held().fetch_from(Arc::new(Paused::default()), &Arc::default()).expect("the drive can fetch");
+    let source = Arc::new(Paused::default());
+    drive.held().fetch_from(source.clone(), &Arc::default()).expect("the drive can fetch");
     let parent = server.node("d").id;
     let first = drive.catalog().new_id().expect("an id is reserved");
     let holders = devices.iter().map(|device| Holder { device: (*device).to_owned(), node: first });
@@ -63,6 +64,7 @@ fn publish(server: &Server, devices: &[&str], head: &Head, files: &[String]) {
         let committed = drive.commit(&server.actor(), Vec::new(), ops, Durability::Process);
         committed.expect("the change is committed");
     }
+    source
 }
 
 #[test]
@@ -98,14 +100,17 @@ impl ThumbnailCipher for Plain {
 #[test]
 fn only_a_large_thumbnail_makes_a_device_send_a_file() {
     let server = server();
-    create_held(&server, &["desk"]);
+    let device = create_held(&server, &["desk"]);
     let thumbnails = Some(Arc::new(Thumbnails::new("/nonexistent".into(), Box::new(Plain))));
     let settings = DavSettings { thumbnails, ..DavSettings::home(0, 0, noise) };
     let service = DavService::new(server.drive.clone(), settings);
     let server = Server::answering(service, server.drive.clone(), Role::Owner);
     let status = |edge| server.get(&format!("/dav/home/d/film?thumb={edge}")).status;
-    // The device refuses when it is asked.
-    assert_eq!([64, 256, 1024].map(status), [204, 204, 503]);
+    assert_eq!([64, 256].map(status), [204, 204]);
+    assert!(!device.0.load(Ordering::Relaxed), "a small thumbnail requested the file");
+    // A paused device makes the attempt to read the file fail at once.
+    device.0.store(true, Ordering::Relaxed);
+    assert_eq!(status(1024), 503);
 }
 
 #[test]
