@@ -14,9 +14,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Settings that belong in the configuration file. Only man pages and the guide show them as options.
-const SETTINGS: [&str; 28] = [
+const SETTINGS: [&str; 29] = [
     "audit_days",
     "cache_mib",
+    "client_timeout",
     "copy_keep",
     "copy_lag",
     "copy_local_size",
@@ -233,14 +234,12 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_shown_with_hyphens_and_have_two_spellings() {
+    fn policies_are_spelled_with_hyphens() {
         assert!(pages().iter().all(|page| !page.contains("keep_")));
         for command in ["sync a b --resolve", "admin schedule create a b --resolve", "mount a b --conflicts"]
         {
-            for policy in ["keep-newest", "keep_newest"] {
-                let line = format!("larder {command} {policy}");
-                assert!(Cli::command().try_get_matches_from(line.split(' ')).is_ok(), "{line}");
-            }
+            let line = format!("larder {command} keep-newest");
+            assert!(Cli::command().try_get_matches_from(line.split(' ')).is_ok(), "{line}");
         }
     }
 

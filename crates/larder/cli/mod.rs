@@ -84,6 +84,7 @@ struct Cli {
 
 /// The commands. `help` shows those of a household, and those of `admin` below it.
 #[derive(Subcommand, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a process has only one command")]
 enum Command {
     #[command(flatten)]
     Household(HouseholdCommand),

@@ -134,6 +134,9 @@ pub struct ServerOptions {
     /// chunks of uploads. Further ones are slowed down [default: 10000]
     #[arg(long, env = "LARDER_REQUESTS_PER_USER", value_name = "NUMBER")]
     pub requests_per_user: Option<u32>,
+    /// Seconds after which an idle or stalled client is disconnected [default: 30]
+    #[arg(long, env = "LARDER_CLIENT_TIMEOUT", value_name = "SECONDS")]
+    pub client_timeout: Option<u32>,
     /// Size of the chunks of an upload that can be resumed, if its client chooses none [default: 5MiB]
     #[arg(long, env = "SYNC_CHUNK_SIZE", value_name = "SIZE")]
     pub upload_chunk_size: Option<String>,
@@ -285,6 +288,7 @@ pub enum PausedReads {
 }
 
 /// Which content a file gets that was changed on both sides.
+// The aliases are the REST API's spellings, which a schedule passes to `larder sync`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Conflicts {
