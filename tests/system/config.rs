@@ -68,6 +68,7 @@ fn mistakes_in_flags_name_the_flag() {
         (&["admin", "stats", "--history-days", "4000000"], "--history-days"),
         (&["admin", "stats", "--audit-days", "0"], "--audit-days"),
         (&["up", "--no-mount", "--requests-per-user", "10"], "--requests-per-user"),
+        (&["up", "--no-mount", "--client-timeout", "0"], "--client-timeout"),
         (&["admin", "stats", "--cache-mib", "1"], "--cache-mib"),
         (&["admin", "stats", "--cache-size", "63MiB"], "--cache-size"),
     ] {

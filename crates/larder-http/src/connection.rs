@@ -36,8 +36,6 @@ use tokio_rustls::TlsAcceptor;
 
 /// Maximum time for a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Maximum time for the head of a request, and so also for an idle connection.
-const HEADER_READ: Duration = Duration::from_secs(30);
 /// Maximum size of a head; the same as in the framing guard.
 const HEADER_MAX_BYTES: usize = super::framing::HEAD_MAX_BYTES;
 /// Time that a connection which is closed for a new one has to send the rest of an answer.
@@ -63,6 +61,8 @@ pub(crate) struct Connection {
     pub peer: SocketAddr,
     /// Answers the requests.
     pub web: Arc<Web>,
+    /// How long the client may be idle or stalled.
+    pub client_timeout: Duration,
     /// Accounts that transferred bytes are charged to.
     pub accounts: Arc<AccountTree>,
     /// Its slot among all connections.
@@ -102,7 +102,8 @@ impl Connection {
         let access_lost = account.access.lost();
         let awaits_answer = &AtomicBool::new(false);
         let gate = &self.web.gate.as_ref().map(ConnectionGate::new);
-        let stream = LimitedStream::new(socket, account.clone(), self.open_socket.clone());
+        let stream =
+            LimitedStream::new(socket, account.clone(), self.open_socket.clone(), self.client_timeout);
         let address = self.peer.ip();
         let asked = Notify::new();
         let service = service_fn(|request: Request<Incoming>| {
@@ -128,7 +129,8 @@ impl Connection {
             }
         });
         let stream = TokioIo::new(GatedStream::new(stream, gate.clone()));
-        let mut connection = pin!(protocol().serve_connection(stream, service).with_upgrades());
+        let mut connection =
+            pin!(protocol(self.client_timeout).serve_connection(stream, service).with_upgrades());
         // Each request polls the connection. `FuturesUnordered` polls this future only after it was woken,
         // because a poll takes several locks, some of which all connections share.
         let mut reasons = FuturesUnordered::from_iter([close_reason(&self.slot, access_lost, self.stop)]);
@@ -220,11 +222,11 @@ async fn end_without_access<C: Future>(
 }
 
 /// Returns the settings of hyper.
-fn protocol() -> http1::Builder {
+fn protocol(header_timeout: Duration) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_READ)
+        .header_read_timeout(header_timeout)
         // hyper accepts up to 100 header fields. It is slower if the maximum is set, even to the same number.
         // Source: the documentation of `Builder::max_headers`.
         .max_header_size(HEADER_MAX_BYTES);

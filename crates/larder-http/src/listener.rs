@@ -42,6 +42,9 @@ pub struct HttpListener {
     pub tls: Option<Arc<Tls>>,
     /// Answers the requests.
     pub web: Web,
+    /// How long a client may take for a request header, or stall in the middle of a message. An idle
+    /// connection is also closed after this time.
+    pub client_timeout: Duration,
     /// Accounts that transferred bytes are charged to.
     pub accounts: Arc<AccountTree>,
     /// Counts connections and bytes.
@@ -57,7 +60,7 @@ impl HttpListener {
     }
 
     async fn run(self, mut stop: watch::Receiver<bool>) {
-        let Self { listener, tls, web, accounts, counts } = self;
+        let Self { listener, tls, web, client_timeout, accounts, counts } = self;
         let web = Arc::new(web);
         let [connections_max, sockets_max] = limits();
         let pool = ConnectionPool::new(connections_max, sockets_max);
@@ -75,6 +78,7 @@ impl HttpListener {
             let connection = Connection {
                 peer,
                 web: web.clone(),
+                client_timeout,
                 accounts: accounts.clone(),
                 slot,
                 open_socket,

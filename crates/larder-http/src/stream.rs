@@ -21,9 +21,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// Maximum time in which a peer may accept no bytes, or send too few in the middle of a message.
-const STALL: Duration = Duration::from_secs(30);
-/// Minimum number of bytes that a peer must send in that time, in the middle of a message.
+/// Minimum number of bytes that a peer must send within each timeout, in the middle of a message.
 const PROGRESS_MIN_BYTES: usize = 1024;
 
 /// Time in which the rest of a refused message is read. If a socket is closed with unread bytes, the
@@ -117,8 +115,14 @@ enum CloseStep {
 }
 
 impl<S> LimitedStream<S> {
-    /// Wraps `inner`, which carries HTTP/1 until [`OpenSocket::upgrade`] is called.
-    pub(crate) fn new(inner: S, account: Arc<ConnectionAccount>, socket: Arc<OpenSocket>) -> Self {
+    /// Wraps `inner`, which carries HTTP/1 until [`OpenSocket::upgrade`] is called. Reads and writes fail
+    /// if the peer stalls for `timeout`.
+    pub(crate) fn new(
+        inner: S,
+        account: Arc<ConnectionAccount>,
+        socket: Arc<OpenSocket>,
+        timeout: Duration,
+    ) -> Self {
         let mut account_version = 0;
         let limits =
             account.changed(&mut account_version).expect("the first call returns the current limits");
@@ -131,8 +135,8 @@ impl<S> LimitedStream<S> {
             framing: Some(Framing::default()),
             socket,
             poison: None,
-            read_stall: StallTimer::new(),
-            write_stall: StallTimer::new(),
+            read_stall: StallTimer::new(timeout),
+            write_stall: StallTimer::new(timeout),
             progress_bytes: 0,
             closing: CloseStep::Open,
         }
@@ -150,12 +154,13 @@ impl<S> LimitedStream<S> {
 /// A timer that runs while the stream waits for the peer.
 struct StallTimer {
     timer: Pin<Box<Sleep>>,
+    timeout: Duration,
     running: bool,
 }
 
 impl StallTimer {
-    fn new() -> Self {
-        Self { timer: Box::pin(tokio::time::sleep(STALL)), running: false }
+    fn new(timeout: Duration) -> Self {
+        Self { timer: Box::pin(tokio::time::sleep(timeout)), timeout, running: false }
     }
 
     /// Stops the timer, because the peer made progress or need not.
@@ -163,11 +168,11 @@ impl StallTimer {
         self.running = false;
     }
 
-    /// Waits for the peer. Returns an error after [`STALL`].
+    /// Waits for the peer. Returns an error after the timeout.
     fn poll<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         if !self.running {
             self.running = true;
-            self.timer.as_mut().reset(Instant::now() + STALL);
+            self.timer.as_mut().reset(Instant::now() + self.timeout);
         }
         ready!(self.timer.as_mut().poll(context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))

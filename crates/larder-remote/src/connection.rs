@@ -50,6 +50,8 @@ pub struct ApiClient {
     received: Arc<AtomicU64>,
     /// How long this machine may take to send chunks.
     pub(crate) patience: ResponseLimits,
+    /// See [`ApiClient::with_body_timeout`].
+    body_timeout: Duration,
     /// Set to true to end all calls.
     ended: watch::Sender<bool>,
     /// The thread that drives the connections, and the signal that ends it.
@@ -114,6 +116,7 @@ impl ApiClient {
             network_mode: watch::Sender::default(),
             received: Arc::default(),
             patience: ResponseLimits::WITH_SERVER,
+            body_timeout: RESPONSE_TIMEOUT,
             ended,
             thread,
         })
@@ -136,6 +139,7 @@ impl ApiClient {
             network_mode: self.network_mode.clone(),
             received: self.received.clone(),
             patience: ResponseLimits::WITH_DEVICE,
+            body_timeout: self.body_timeout,
             ended: self.ended.clone(),
             thread: None,
         })
@@ -146,6 +150,12 @@ impl ApiClient {
     pub fn renewed(mut self, token: TokenSource, trust: TrustSource) -> Self {
         self.peer.renew_with(token);
         self.verifier.renew_with(trust);
+        self
+    }
+
+    /// Sets how long a response body may take before it has to keep up a minimum rate. The default is 20 s.
+    pub fn with_body_timeout(mut self, timeout: Duration) -> Self {
+        self.body_timeout = timeout;
         self
     }
 
@@ -318,11 +328,19 @@ impl ApiClient {
         let is_packed = head.headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding == ZSTD);
         if head.status.is_success() && is_of(&head.headers, kind) {
             self.note_received();
-            let timeout =
-                if purpose.lasts { ResponseTimeout::of_stream() } else { ResponseTimeout::of_response() };
+            let timeout = if purpose.lasts {
+                ResponseTimeout::of_stream()
+            } else {
+                ResponseTimeout::of_response(self.body_timeout)
+            };
             return Ok(ResponseStream { body, paid, timeout, is_packed });
         }
-        let answer = ResponseStream { body, paid, timeout: ResponseTimeout::of_response(), is_packed };
+        let answer = ResponseStream {
+            body,
+            paid,
+            timeout: ResponseTimeout::of_response(self.body_timeout),
+            is_packed,
+        };
         let problem = if is_of(&head.headers, PROBLEM) { self.collect(answer).await.ok() } else { None };
         Err(self.peer.refusal(&head, problem.as_deref(), &authorization))
     }

@@ -38,9 +38,9 @@ pub(crate) struct ResponseTimeout {
 }
 
 impl ResponseTimeout {
-    /// Limits a response.
-    pub(crate) fn of_response() -> Self {
-        Self::of_chunks(ResponseLimits::WITH_SERVER)
+    /// Limits a response to `initial`, plus the time that its bytes earn.
+    pub(crate) fn of_response(initial: Duration) -> Self {
+        Self { left: Some(initial), slowest_bytes_s: SLOWEST_BYTES_S }
     }
 
     /// Limits a response with chunks.
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_device_that_drips_is_given_up_sooner_than_a_server() {
-        let server = |bytes_s| patience_s(ResponseTimeout::of_response(), bytes_s);
+        let server = |bytes_s| patience_s(ResponseTimeout::of_response(RESPONSE_TIMEOUT), bytes_s);
         let device = |bytes_s| patience_s(ResponseTimeout::of_chunks(ResponseLimits::WITH_DEVICE), bytes_s);
         assert_eq!([server(1), device(1)], [Some(21), Some(20)]);
         assert_eq!([server(300), device(300)], [None, Some(21)]);

@@ -72,6 +72,7 @@ struct ConfigFile {
     limit_down: Option<String>,
     limit_up: Option<String>,
     requests_per_user: Option<u32>,
+    client_timeout: Option<u32>,
     upload_chunk_size: Option<String>,
     uploads_per_user: Option<u32>,
     upload_days: Option<u32>,

@@ -35,6 +35,7 @@ pub fn recorded(store: &StoreSettings, server: &ServerSettings) -> BTreeMap<&'st
         ("limit-down", text(server.limits.down.as_ref())),
         ("limit-up", text(server.limits.up.as_ref())),
         ("requests-per-user", server.requests_per_user.to_string()),
+        ("client-timeout", server.client_timeout.as_secs().to_string()),
         ("upload-chunk-size", server.uploads.piece_bytes.to_string()),
         ("uploads-per-user", server.uploads.per_user.to_string()),
         ("upload-days", server.uploads.kept_days.to_string()),

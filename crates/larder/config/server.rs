@@ -14,10 +14,15 @@ use larder_rooms::RoomLimits;
 use larder_team::UploadSettings;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// Bounds of `--requests-per-user`. With fewer, programs that send many requests at once would get errors,
 /// because no request is delayed by more than a second.
 const REQUESTS_PER_USER: RangeInclusive<u32> = 100..=1_000_000;
+/// Default of `--client-timeout`, in seconds.
+const CLIENT_TIMEOUT_DEFAULT_S: u32 = 30;
+/// Bounds of `--client-timeout`, in seconds.
+const CLIENT_TIMEOUT_S: RangeInclusive<u32> = 1..=3600;
 /// Bounds of `--upload-chunk-size`. With smaller chunks, requests cost more than their content.
 const UPLOAD_CHUNK_BYTES: RangeInclusive<u64> = 64 << 10..=1 << 30;
 /// Bounds of `--room-transfers` and `--room-user-transfers`. A room knows 100 offers and transfers.
@@ -43,6 +48,8 @@ pub struct ServerSettings {
     pub limits: RateLimits,
     /// Number of requests for files that each user may send in a second.
     pub requests_per_user: u32,
+    /// How long a client may be idle or stalled.
+    pub client_timeout: Duration,
     /// Uploads that can be resumed.
     pub uploads: UploadSettings,
     /// The limits of rooms.
@@ -84,9 +91,16 @@ impl Config {
             certificate,
             limits,
             requests_per_user: self.requests_per_user(options)?,
+            client_timeout: self.client_timeout(options)?,
             uploads: self.uploads(options)?,
             rooms: self.rooms(options)?,
         })
+    }
+
+    fn client_timeout(&self, options: &ServerOptions) -> Result<Duration> {
+        let seconds = options.client_timeout.or(self.file.client_timeout).unwrap_or(CLIENT_TIMEOUT_DEFAULT_S);
+        let origin = self.origin(options.client_timeout.is_some(), "client-timeout");
+        Ok(Duration::from_secs(within(seconds, &CLIENT_TIMEOUT_S, &origin)?.into()))
     }
 
     fn requests_per_user(&self, options: &ServerOptions) -> Result<u32> {

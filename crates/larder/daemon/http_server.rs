@@ -37,6 +37,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 
 /// The most connections that wait to be accepted. The kernel lowers it to net.core.somaxconn.
@@ -54,6 +55,8 @@ pub struct HttpServer {
     pub renewal: Option<Renewal>,
     /// The services that answer requests.
     pub web: Web,
+    /// How long a client may be idle or stalled.
+    pub client_timeout: Duration,
     /// Bandwidth limits.
     pub limiter: Arc<Limiter>,
     /// Counters of requests and connections.
@@ -152,7 +155,19 @@ impl HttpServer {
             gate: metrics.opened.lease_gate(),
         };
         let renewal = renewal(http, tls.as_ref(), metrics.opened.data());
-        Ok(Self { url, listener, tls, renewal, web, limiter, counts, metrics, health, password })
+        Ok(Self {
+            url,
+            listener,
+            tls,
+            renewal,
+            web,
+            client_timeout: http.client_timeout,
+            limiter,
+            counts,
+            metrics,
+            health,
+            password,
+        })
     }
 }
 

@@ -225,12 +225,13 @@ impl Tasks {
             others.push(tokio::spawn(watchdog(period, operator)));
         }
         let listening = http_server.map(|http_server| {
-            let HttpServer { listener, tls, renewal, web, limiter, counts, health, .. } = http_server;
+            let HttpServer { listener, tls, renewal, web, client_timeout, limiter, counts, health, .. } =
+                http_server;
             let accounts = limiter.accounts().clone();
             others.push(tokio::spawn(limiter.run()));
             others.push(tokio::spawn(health.run()));
             others.extend(renewal.map(|renewal| tokio::spawn(renewal.run())));
-            HttpListener { listener, tls, web, accounts, counts }.spawn(stopped)
+            HttpListener { listener, tls, web, client_timeout, accounts, counts }.spawn(stopped)
         });
         Self { stop, listening, commands, others }
     }

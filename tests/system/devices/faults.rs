@@ -3,12 +3,12 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::load::assert_within;
 use crate::support::process::{self, signal};
 use crate::support::proxy::Proxy;
 use crate::support::remote::{MIB, World, errno, names};
 use crate::support::server::{PASSWORD, Place};
 use crate::support::{lacking, skip, soon, within};
+use larder_testkit::load::assert_within;
 use rustix::io::Errno;
 use serde_json::Value;
 use std::fs;
@@ -196,8 +196,8 @@ fn a_revoked_token_names_the_remedy_and_loses_nothing() {
 }
 
 #[test]
-fn a_device_stopped_for_a_minute_resumes() {
-    let Some(world) = World::new() else { return };
+fn a_device_stopped_until_the_server_disconnects_resumes() {
+    let Some(world) = World::with_server(&["--client-timeout", "4"]) else { return };
     let big = world.random_bytes(24 * MIB);
     let other = world.random_bytes(24 * MIB);
     world.put("big", &big);
@@ -214,7 +214,7 @@ fn a_device_stopped_for_a_minute_resumes() {
         assert!(soon(|| world.proxy.moved() > before + MIB));
         signal(device.id(), libc::SIGSTOP);
         // Longer than the server waits for a client that accepts no data.
-        assert!(!within(Duration::from_secs(60), || false));
+        assert!(!within(Duration::from_secs(8), || false));
         signal(device.id(), libc::SIGCONT);
         match reader.join().expect("no panic") {
             Ok(bytes) => assert!(bytes == big),

@@ -256,7 +256,7 @@ impl Receiver<'_> {
         let mut transfer_id = entry.transfer_id.clone();
         if !entry.accepted {
             let signature = Some(self.room.keys.sign(&entry.offer_id, Statement::Accept { is_sealed: true }));
-            let accept = RoomAccept { sealed: true, signature, verifies: true, ..RoomAccept::default() };
+            let accept = RoomAccept { sealed: true, signature, verifies: true };
             let accepted =
                 self.room.call(Method::POST, &transfer_path(&transfer_id, "/accept"), json(&accept)).await;
             RoomTransfer { transfer_id, .. } = accepted.map_err(|error| self.room.outdated(error))?;

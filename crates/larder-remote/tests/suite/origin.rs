@@ -297,7 +297,7 @@ fn slow_responses_are_abandoned() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
     let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
-    let origin = HttpOrigin::new(connection, "home");
+    let origin = HttpOrigin::new(connection.with_body_timeout(Duration::from_millis(500)), "home");
     let error = std::thread::scope(|scope| {
         scope.spawn(move || {
             let (mut peer, _) = listener.accept().expect("client connects");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const STALLED_S: u64 = 240;
 /// Time after which a client that accepts one byte per second must be disconnected, in seconds. It is twice
 /// the time that the server waits.
-const DRIP_S: u64 = 60;
+const DRIP_S: u64 = 8;
 /// More than all buffers between server and client hold.
 const LONG_BYTES: usize = 48 << 20;
 /// Path of a file of that length.
@@ -19,7 +19,7 @@ const LONG: &str = "/dav/home/long";
 
 #[test]
 fn slow_clients_are_disconnected() {
-    let target = Target::new();
+    let target = Target::with(&["--client-timeout", "4"]);
     let ok = &fields(target.address());
     let silent: Vec<String> = vec![
         String::new(),

@@ -22,7 +22,12 @@ pub const KEPT: &str = "/dav/home/kept";
 impl Target {
     /// Starts the server.
     pub fn new() -> Target {
-        let place = Place::new();
+        Self::with(&[])
+    }
+
+    /// Starts the server with further arguments.
+    pub fn with(arguments: &[&str]) -> Target {
+        let place = Place::new().with(arguments);
         let server = place.start();
         server.client().ok("PUT", KEPT, &[], b"kept as it was");
         Target { place, server }
