@@ -9,6 +9,8 @@
 //! - `background` detaches the process from its terminal.
 //! - `process` sets limits and memory of the whole process, also for short commands.
 
+#[cfg(target_env = "gnu")]
+mod allocator;
 pub mod background;
 pub mod http_server;
 pub mod process;

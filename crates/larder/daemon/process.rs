@@ -1,6 +1,4 @@
 //! Settings of the whole process: the umask, the number of open files, and the allocator.
-//!
-//! See `docs/decisions/0163-jemalloc-is-the-allocator.md`.
 
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
@@ -11,6 +9,8 @@ pub fn begin() {
     // umask alone.
     umask(Mode::RWXG | Mode::RWXO);
     raise_open_files();
+    #[cfg(target_env = "gnu")]
+    super::allocator::configure();
 }
 
 /// Raises the limit on open files to its maximum. The usual limit of a shell, 1024, is less than connections

@@ -3,7 +3,7 @@
 use super::LIMIT_S;
 use super::clean_root::CleanRoot;
 use crate::support::process::run;
-use crate::support::server::LARDER;
+use crate::support::server::binary;
 use crate::support::{is_root, lacking, skip};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,7 +19,7 @@ pub fn package(folder: &Path) -> Option<PathBuf> {
         skip(&why);
         return None;
     }
-    let target = Path::new(LARDER).ancestors().nth(2).expect("the folder that cargo builds in");
+    let target = Path::new(binary()).ancestors().nth(2).expect("the folder that cargo builds in");
     let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("debian/package"));
     // Compression would take longer than all the rest.
     command.arg(folder).env("CARGO_TARGET_DIR", target).env("DPKG_DEB_COMPRESSOR_TYPE", "none");
@@ -45,7 +45,7 @@ const TRY: &str = r#"
         man --where "larder-$command"
     done
     man larder-mount | grep -e --conflicts
-    grep "Jason Evans" /usr/share/doc/larder/copyright
+    grep "Tokio Contributors" /usr/share/doc/larder/copyright
     grep "@noble/hashes" /usr/share/doc/larder/copyright
     bash -c '. /usr/share/bash-completion/completions/larder && complete -p larder'
     # This also checks that the program and the man pages exist.
