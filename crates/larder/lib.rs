@@ -21,7 +21,8 @@ mod time;
 
 use std::process::ExitCode;
 
-fn main() -> ExitCode {
+/// Runs the command given on the command line, and returns its exit status.
+pub fn main() -> ExitCode {
     // A mount of this program starts the program again as its supervisor.
     if let Some(code) = larder_fuse::supervise(random::jitter) {
         return code;
