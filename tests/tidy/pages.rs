@@ -1,10 +1,10 @@
-//! Links and names of tests in the pages of the documentation.
+//! Finds dead links in the documentation.
 
 use super::source::{Source, files};
 use std::path::Path;
 
 /// Returns all Markdown files of the repository, sorted by path.
-pub fn pages(root: &Path) -> Vec<Source> {
+fn pages(root: &Path) -> Vec<Source> {
     files(root, &[""], |path| path.extension().is_some_and(|own| own == "md"))
 }
 
@@ -31,15 +31,4 @@ pub fn missing_pages(root: &Path, source: &Source) -> Vec<String> {
     let names = source.text.split('`').filter(|name| name.starts_with("docs/"));
     let missing = names.filter(|name| !root.join(name).exists());
     missing.map(|name| format!("{}: {name} does not exist", source.path)).collect()
-}
-
-/// Returns the tests that `page` names and that no source has. Names are words in backquotes with at least
-/// two underscores.
-pub fn missing_tests(page: &str, sources: &[Source]) -> Vec<String> {
-    let is_name = |word: &&str| {
-        word.matches('_').count() >= 2 && word.chars().all(|c| c == '_' || c.is_ascii_alphanumeric())
-    };
-    let exists = |name: &str| sources.iter().any(|source| source.text.contains(&format!("fn {name}(")));
-    let names = page.split('`').skip(1).step_by(2).filter(is_name);
-    names.filter(|name| !exists(name)).map(|name| format!("tests/README.md: no test {name}")).collect()
 }

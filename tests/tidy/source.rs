@@ -1,10 +1,8 @@
-//! Reads source files, scripts and pages as text.
+//! Reads source files and pages as text.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
-/// A Rust file, a script or a page.
+/// A Rust file or a page.
 pub struct Source {
     /// Path from the root of the repository.
     pub path: String,
@@ -19,26 +17,6 @@ pub fn sources(root: &Path, folders: &[&str]) -> Vec<Source> {
 
 /// Folders with generated files, and with those of other projects.
 const NOT_OURS: [&str; 3] = ["target", "node_modules", "dist"];
-
-/// Returns all scripts, sorted by path.
-pub fn scripts(root: &Path) -> Vec<Source> {
-    files(root, &["", ".ci"], is_script)
-}
-
-/// Returns true for modules in Python, for the code of the web app, and for files that name their
-/// interpreter. Rust files may begin like these. Files that end with `.d.ts` are generated.
-fn is_script(path: &Path) -> bool {
-    let extension = path.extension().unwrap_or_default().to_string_lossy();
-    match &*extension {
-        "py" | "css" | "mjs" | "tsx" => return true,
-        "ts" => return !path.to_string_lossy().ends_with(".d.ts"),
-        "rs" => return false,
-        _ => {}
-    }
-    let mut start = [0; 2];
-    let opened = File::open(path).and_then(|mut file| file.read_exact(&mut start));
-    opened.is_ok() && start == *b"#!"
-}
 
 /// Returns all files below `folders` that `is_meant` accepts, sorted by path.
 pub fn files(root: &Path, folders: &[&str], is_meant: fn(&Path) -> bool) -> Vec<Source> {
@@ -70,29 +48,6 @@ impl Source {
     /// Returns the lines.
     pub fn lines(&self) -> impl Iterator<Item = &str> {
         self.text.lines()
-    }
-
-    /// Returns the name of each function.
-    pub fn function_names(&self) -> impl Iterator<Item = &str> {
-        let functions = self.lines().map(str::trim_start).filter(|line| is_function(line));
-        functions.filter_map(|line| line.split_once("fn ")?.1.split(['(', '<']).next())
-    }
-
-    /// Returns line number and length of each function with a body of several lines.
-    pub fn functions(&self) -> Vec<(usize, usize)> {
-        let mut found = Vec::new();
-        let lines: Vec<&str> = self.lines().collect();
-        for (start, line) in lines.iter().enumerate() {
-            let code = line.trim_start();
-            if !is_function(code) || code.ends_with([';', '}']) {
-                continue;
-            }
-            let close = format!("{}}}", &line[..line.len() - code.len()]);
-            if let Some(length) = lines[start..].iter().position(|line| *line == close) {
-                found.push((start + 1, length + 1));
-            }
-        }
-        found
     }
 
     /// Returns the text without `//` comments, strings, characters and the tests at its end.
@@ -138,12 +93,6 @@ fn skipped(text: &str) -> usize {
         is_end
     });
     end.map_or(text.len(), |at| at + 2)
-}
-
-fn is_function(code: &str) -> bool {
-    let mut words = code.split_whitespace();
-    let qualifiers = ["pub", "pub(crate)", "pub(super)", "async", "const", "unsafe"];
-    words.find(|word| !qualifiers.contains(word)) == Some("fn")
 }
 
 #[test]
