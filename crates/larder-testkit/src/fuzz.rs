@@ -3,11 +3,11 @@
 //! Parsers see bytes and text only. So this works beside the code of any crate, also of those that this one
 //! uses. The inputs depend on `LARDER_TEST_SEED` only.
 
-use crate::{Random, number};
+use crate::{Random, scaled};
 use std::ops::Range;
 
-/// How many changed inputs a parser gets, unless `LARDER_FUZZ_RUNS` sets another number.
-const RUNS: u64 = 4000;
+/// How many changed inputs a parser gets at scale 1.
+const RUNS: u64 = 2000;
 /// The most changes of an input.
 const CHANGES_MAX: u64 = 4;
 /// The longest piece that is removed or repeated, in bytes.
@@ -47,7 +47,7 @@ pub fn fuzz<I: AsRef<[u8]>, T>(inputs: &[I], mut parse: impl FnMut(&[u8]) -> T) 
     };
     inputs.iter().for_each(|input| check(input.as_ref()));
     let mut random = Random::seeded();
-    for _ in 0..number("LARDER_FUZZ_RUNS", RUNS) {
+    for _ in 0..scaled(RUNS) {
         let input = random.one_of(inputs).as_ref();
         let other = random.one_of(inputs).as_ref();
         check(&changed(&mut random, input, other));

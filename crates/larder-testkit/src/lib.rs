@@ -3,6 +3,7 @@
 
 pub mod bucket;
 mod fuzz;
+pub mod load;
 pub mod log;
 pub mod million;
 pub mod objects;
@@ -17,4 +18,4 @@ pub use fuzz::{changed, fuzz, fuzz_text};
 pub use random::Random;
 pub use served_chunks::{ChunkFault, ServedChunks};
 pub use server::{Fault, Meanwhile, Request, Server};
-pub use settings::number;
+pub use settings::{is_scaled_up, property_config, scaled, seed, setting, skip};

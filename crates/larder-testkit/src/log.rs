@@ -2,8 +2,9 @@
 
 use parking_lot::Mutex;
 use std::io::{self, Write};
-use std::sync::Arc;
-use tracing::Level;
+use std::sync::{Arc, OnceLock};
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, Level};
 
 /// The lines that were logged. Clones share them.
 #[derive(Clone, Default)]
@@ -21,6 +22,11 @@ impl Write for Lines {
 
 /// Runs `work`, and returns what this thread logs meanwhile at `level` or a more severe one.
 pub fn logged(level: Level, work: impl FnOnce()) -> String {
+    // While only one subscriber exists, tracing asks the current thread's subscriber whether a new call site
+    // is enabled, and caches the result for all threads. A parallel test could then disable our messages.
+    static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
+    SECOND_SUBSCRIBER.get_or_init(|| Dispatch::new(NoSubscriber::default()));
+
     let lines = Lines::default();
     let writer = lines.clone();
     let subscriber = tracing_subscriber::fmt()

@@ -1,9 +1,4 @@
-//! Reproducible random numbers. `Random::seeded` prints the seed of a run, and `LARDER_TEST_SEED` repeats it.
-
-use crate::number;
-
-/// The variable that repeats a run.
-const SEED: &str = "LARDER_TEST_SEED";
+//! Reproducible random numbers.
 
 /// SplitMix64. Source: Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014.
 #[derive(Clone, Debug)]
@@ -15,14 +10,9 @@ impl Random {
         Self(seed)
     }
 
-    /// Creates a generator from `LARDER_TEST_SEED`, or else from a random seed, and prints the seed.
+    /// Creates a generator from the [seed](crate::seed) of this test run.
     pub fn seeded() -> Self {
-        let mut bytes = [0; 4];
-        let mut file = std::fs::File::open("/dev/urandom").expect("/dev/urandom opens");
-        std::io::Read::read_exact(&mut file, &mut bytes).expect("never ends");
-        let seed = number(SEED, u32::from_le_bytes(bytes).into());
-        println!("{SEED}={seed}");
-        Self::new(seed)
+        Self::new(crate::seed())
     }
 
     /// Returns the next number.
@@ -52,11 +42,9 @@ impl Random {
 
     /// Returns bytes that do not compress and that occur nowhere else.
     pub fn bytes(&mut self, length: usize) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(length + 8);
-        while bytes.len() < length {
-            bytes.extend_from_slice(&self.next().to_le_bytes());
-        }
-        bytes.truncate(length);
+        // BLAKE3 is written in assembly, so this is fast without optimization.
+        let mut bytes = vec![0; length];
+        blake3::Hasher::new().update(&self.next().to_le_bytes()).finalize_xof().fill(&mut bytes);
         bytes
     }
 }

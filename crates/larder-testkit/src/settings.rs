@@ -1,11 +1,78 @@
-//! Numbers with which the environment configures the tests.
+//! The environment variables that configure tests: the seed, the scale, and whether tests may be skipped.
+//!
+//! Without any of them, tests are deterministic and run at their smallest size. `tests/run soak` sets a
+//! random seed and a large scale.
 
-/// Returns the number in the variable `name`, or `default` if that is not set, or empty.
+use proptest::test_runner::{Config, RngSeed};
+use std::fs::OpenOptions;
+use std::io::Write;
+
+/// The seed of all random tests unless `LARDER_TEST_SEED` is set.
+const DEFAULT_SEED: u64 = 1;
+
+/// Returns the value of an environment variable, or `None` if the variable is unset or empty.
+#[expect(clippy::disallowed_methods, reason = "the environment configures the tests")]
+pub fn setting(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn number(name: &str) -> Option<u64> {
+    let text = setting(name)?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+}
+
+/// Returns `LARDER_TEST_SEED`, or a constant if it is unset. Prints the seed, so that a failed test shows it.
 ///
 /// # Panics
-/// If it is not a number.
-#[expect(clippy::disallowed_methods, reason = "the environment configures the tests")]
-pub fn number(name: &str, default: u64) -> u64 {
-    let text = std::env::var(name).ok().filter(|text| !text.is_empty());
-    text.map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+/// If the variable is not a number.
+pub fn seed() -> u64 {
+    let seed = number("LARDER_TEST_SEED").unwrap_or(DEFAULT_SEED);
+    println!("LARDER_TEST_SEED={seed} LARDER_TEST_SCALE={}", scaled(1));
+    seed
+}
+
+/// Multiplies a size or a number of rounds by `LARDER_TEST_SCALE`, which defaults to 1.
+///
+/// # Panics
+/// If the variable is not a number.
+pub fn scaled(size: u64) -> u64 {
+    size * number("LARDER_TEST_SCALE").unwrap_or(1).max(1)
+}
+
+/// Returns true if `LARDER_TEST_SCALE` is above 1. For inputs that come in only two sizes.
+pub fn is_scaled_up() -> bool {
+    scaled(1) > 1
+}
+
+/// Returns the configuration of a property test that follows [`seed`], with a [`scaled`] number of `cases`.
+pub fn property_config(cases: u32) -> Config {
+    Config {
+        cases: u32::try_from(scaled(cases.into())).unwrap_or(u32::MAX),
+        rng_seed: RngSeed::Fixed(seed()),
+        // The seed repeats a failure. Cases worth keeping become ordinary tests.
+        failure_persistence: None,
+        ..Config::default()
+    }
+}
+
+pub(crate) fn is_ci() -> bool {
+    setting("CI").is_some_and(|ci| ci != "false")
+}
+
+/// Reports that the current test is skipped because this machine lacks a prerequisite.
+///
+/// The report bypasses the output capture of `cargo test`. nextest captures everything, so the report is also
+/// appended to the file named by `LARDER_TEST_SKIPS`, which `tests/run` prints when it finishes.
+///
+/// # Panics
+/// If `CI` is set, because a skipped test counts as a failure there.
+#[track_caller]
+pub fn skip(reason: &str) {
+    assert!(!is_ci(), "tests may not be skipped in CI: {reason}");
+    let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    std::io::stderr().write_all(line.as_bytes()).expect("standard error is writable");
+    if let Some(path) = setting("LARDER_TEST_SKIPS") {
+        let mut file = OpenOptions::new().create(true).append(true).open(path).expect("the list opens");
+        file.write_all(line.as_bytes()).expect("the list is writable");
+    }
 }

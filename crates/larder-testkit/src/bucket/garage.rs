@@ -103,7 +103,21 @@ impl Engine for Garage {
         let signal = if is_paused { "STOP" } else { "CONT" };
         let sent = Command::new("sh").args(["-c", &format!("kill -{signal} {id}")]).status();
         assert!(sent.is_ok_and(|status| status.success()), "garage has ended by itself");
+        // Threads stop some time after the signal was sent, and may serve a request until then.
+        let started = Instant::now();
+        while is_paused && !is_stopped(id.trim()) {
+            assert!(started.elapsed() < START, "garage does not stop");
+            std::thread::park_timeout(LOOK);
+        }
     }
+}
+
+/// Returns true if all threads of a process are stopped. Source: proc_pid_status(5).
+fn is_stopped(process: &str) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task")).expect("the process exists");
+    threads.flatten().all(|thread| {
+        std::fs::read_to_string(thread.path().join("status")).is_ok_and(|text| text.contains("State:\tT"))
+    })
 }
 
 impl Drop for Garage {

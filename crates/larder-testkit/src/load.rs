@@ -43,7 +43,10 @@ pub fn assert_within(took: Duration, limit: Duration, what: &str) {
 pub fn slowness() -> f64 {
     let before = thread_time();
     let mut number = std::hint::black_box(1_u64);
-    for _ in 0..STEPS {
+    // Not a `for` loop, whose iterator may come from a crate that is not optimized.
+    let mut steps = 0;
+    while steps < STEPS {
+        steps += 1;
         number = (number ^ (number >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
     std::hint::black_box(number);
@@ -87,7 +90,7 @@ pub fn in_time<T>(given: Duration, mut attempt: impl FnMut() -> Result<T, String
 /// Returns true if other work competes for the processors or the disk, or did so a moment ago: what was
 /// measured is over when this is called. In CI, that is always possible.
 pub fn is_busy() -> bool {
-    super::is_ci() || shares_its_processor() || ["cpu", "io"].into_iter().any(has_waits)
+    crate::settings::is_ci() || shares_its_processor() || ["cpu", "io"].into_iter().any(has_waits)
 }
 
 /// Computes on one thread for each processor, and compares elapsed time with CPU time.
