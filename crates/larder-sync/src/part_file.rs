@@ -148,7 +148,7 @@ impl PartFile {
 
     /// Closes a complete file and keeps it even if it is empty, for a caller that flushes and renames many
     /// files together.
-    pub(crate) fn close(mut self) {
+    pub(crate) fn keep(mut self) {
         self.remove_if_empty = false;
     }
 
@@ -266,12 +266,12 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_part_is_removed_unless_it_is_complete() {
+    fn an_empty_part_is_removed_unless_it_is_kept() {
         let (dir, target) = setup();
         drop(open_with(&target, ""));
         drop(PartFile::open_folder(&target).expect("the part opens"));
         assert_eq!(count(&dir), 0);
-        open_with(&target, "").close();
+        open_with(&target, "").keep();
         assert_eq!(count(&dir), 1);
     }
 

@@ -11,6 +11,7 @@ use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{Attrs, RawTable, Replace, Unlink, XATTR_MAX_BYTES, XattrMode};
 use larder_store::{Commit, Durability, Op};
 use larder_team::Caller;
+use larder_testkit::is_scaled_up;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -261,7 +262,7 @@ fn forged_cursors_of_the_log_store_are_harmless() {
     let mut news = world.open("GET", &path, &[("Authorization", &ann)], b"").into_body();
     let waiting = async { tokio::time::timeout(Duration::from_millis(200), news.frame()).await };
     assert!(world.runtime.block_on(waiting).is_err(), "unpublished uploads cause no event");
-    for at in (0..70_000u64).step_by(37) {
+    for at in (0..70_000u64).step_by(if is_scaled_up() { 1 } else { 211 }) {
         let after = cursor((1 << 32) + at, at as u32 % 3);
         let status = world.get(&ann, &format!("/changes?after={after}")).status;
         assert!(matches!(status, 200 | 409), "{at}: {status}");

@@ -1,12 +1,13 @@
 //! Replays the examples of PROTOCOL.md in order and compares the server's responses.
 
-use crate::support::World;
+use crate::support::{World, noise_from};
 use http_body_util::BodyExt;
 use larder_core::{NodeId, hex};
 use larder_store::Op;
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{RawTable, XattrMode};
 use serde_json::Value;
+use std::sync::atomic::AtomicU64;
 
 const TEXT: &str = include_str!("../../../larder-protocol/PROTOCOL.md");
 /// The key with which the cursors in the document are sealed.
@@ -39,7 +40,9 @@ fn shown(block: &str) -> Shown<'_> {
 
 #[test]
 fn every_example_matches_the_servers_response() {
-    let world = World::new();
+    // The examples show generated ids and tokens, so other tests must not draw from the same sequence.
+    static STATE: AtomicU64 = AtomicU64::new(1);
+    let world = World::with_random(|bytes| noise_from(&STATE, bytes), |settings| settings);
     let docs = world.folder(NodeId::ROOT, "docs");
     world.clock.advance(1_000_000_000);
     let file = world.put(docs.id, "50% off.txt", b"hello, larder\n");

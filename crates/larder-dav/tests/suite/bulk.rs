@@ -57,7 +57,7 @@ fn length_and_count(server: &Server, depth: &str, body: &str, wanted: &str) -> (
         }
         length += got as u64;
         tail.extend_from_slice(&buffer[..got]);
-        found += tail.windows(wanted.len()).filter(|window| *window == wanted.as_bytes()).count();
+        found += memchr::memmem::find_iter(&tail, wanted).count();
         tail.drain(..tail.len().saturating_sub(wanted.len() - 1));
     }
     assert!(tail.ends_with(b"\n"), "the response is complete");
@@ -108,6 +108,7 @@ fn files(server: &Server, count: usize) {
 }
 
 #[test]
+#[ignore = "measures the memory of the whole process; tests/run runs it"]
 fn missing_properties_are_listed_in_bounded_memory() {
     let server = Server::start();
     files(&server, 2000);
@@ -122,6 +123,7 @@ fn missing_properties_are_listed_in_bounded_memory() {
 }
 
 #[test]
+#[ignore = "measures the memory of the whole process; tests/run runs it"]
 fn deep_folders_are_listed_in_bounded_memory() {
     let server = Server::start();
     let mut parent = NodeId::ROOT;
@@ -144,6 +146,7 @@ fn deep_folders_are_listed_in_bounded_memory() {
 }
 
 #[test]
+#[ignore = "measures the memory of the whole process; tests/run runs it"]
 fn deleted_files_with_long_paths_are_listed_in_bounded_memory() {
     let server = Server::start();
     let mut parent = NodeId::ROOT;
@@ -170,6 +173,7 @@ fn deleted_files_with_long_paths_are_listed_in_bounded_memory() {
 }
 
 #[test]
+#[ignore = "measures the memory of the whole process; tests/run runs it"]
 fn many_properties_are_listed_in_bounded_memory() {
     let server = Server::start();
     for n in 0..300 {
@@ -181,6 +185,7 @@ fn many_properties_are_listed_in_bounded_memory() {
 }
 
 #[test]
+#[ignore = "measures the memory of the whole process; tests/run runs it"]
 fn many_locks_are_listed_in_bounded_memory() {
     let server = Server::start();
     files(&server, 20);
@@ -202,9 +207,10 @@ fn many_locks_are_listed_in_bounded_memory() {
 }
 
 #[test]
+#[ignore = "measures the memory of the whole process; tests/run runs it"]
 fn huge_files_are_read_and_changed_in_bounded_memory() {
     let server = Server::start();
-    // Pages may repeat one another, so three chunks describe a file of 64 million.
+    // Pages may repeat one another, so three chunks describe a file of three million.
     let chunks = server.drive.chunks();
     let lease = chunks.lease();
     let put = |body: &[u8]| {
@@ -217,15 +223,15 @@ fn huge_files_are_read_and_changed_in_bounded_memory() {
         let len_bytes = extent.len_bytes * manifest::PAGE_EXTENTS as u64;
         extent = Extent { id: put(&manifest::encode(&[extent; manifest::PAGE_EXTENTS])), len_bytes };
     }
-    let size_bytes = extent.len_bytes * 16;
-    let head = Head { size_bytes, allocated_bytes: size_bytes, depth: 2, extents: vec![extent; 16] };
+    let size_bytes = extent.len_bytes * 3;
+    let head = Head { size_bytes, allocated_bytes: size_bytes, depth: 2, extents: vec![extent; 3] };
     let (id, mut op) = made(&server, NodeId::ROOT, "f", NodeKind::File);
     if let Op::Create { node, .. } = &mut op {
         node.content = NodeContent::File(head);
     }
     commit(&server, vec![op]);
     for range in
-        ["bytes=0-0", "bytes=70000000000-70000000000", "bytes=-1", "bytes=5-5,60000000000-60000000000"]
+        ["bytes=0-0", "bytes=20000000000-20000000000", "bytes=-1", "bytes=5-5,15000000000-15000000000"]
     {
         let answer = bounded(10 << 10, || server.send("GET", "/dav/home/f", &[("Range", range)], ""));
         assert_eq!(answer.status, 206, "{range}");

@@ -4,16 +4,19 @@ use crate::bulk::memory;
 use crate::support::Server;
 use larder_core::NodeId;
 use larder_store::Durability;
-use larder_testkit::million::{self, NAMES};
+use larder_testkit::{million, scaled};
 use std::io::{BufRead, BufReader, Write};
 
-/// The most that memory may grow during one response, in KiB.
+/// The most that memory may grow while a million names are listed, in KiB.
 const ANSWER_MAX_KIB: u64 = 64 << 10;
 
 #[test]
-fn a_million_names_are_listed_in_bounded_memory() {
+#[ignore = "measures the memory of the whole process; tests/run runs it"]
+fn huge_folders_are_listed_in_bounded_memory() {
     let server = Server::start();
-    for ops in million::batches(server.drive.catalog(), NodeId::ROOT) {
+    let names = scaled(200_000).min(million::NAMES);
+    for ops in million::batches(server.drive.catalog(), NodeId::ROOT).take((names / million::BATCH) as usize)
+    {
         server
             .drive
             .commit(&server.actor(), Vec::new(), ops, Durability::Process)
@@ -26,7 +29,7 @@ fn a_million_names_are_listed_in_bounded_memory() {
     let mut stream = server.connect();
     let request = format!("PROPFIND /dav/home/ HTTP/1.0\r\nHost: {}\r\nDepth: 1\r\n\r\n", server.addr);
     stream.write_all(request.as_bytes()).expect("the data is sent");
-    let mut listed = vec![0_u8; NAMES as usize];
+    let mut listed = vec![0_u8; names as usize];
     let mut length = 0;
     let mut last = Vec::new();
     for piece in BufReader::new(stream).split(b'>') {
@@ -43,6 +46,6 @@ fn a_million_names_are_listed_in_bounded_memory() {
     println!("{length} bytes; memory: {before} KiB before, {grown} KiB more at the peak");
     assert_eq!(last, b"\n", "the response is complete");
     assert_eq!(listed.iter().position(|times| *times != 1), None, "each name is listed once");
-    assert!(length > 100 * NAMES, "all properties are listed");
-    assert!(grown < ANSWER_MAX_KIB, "memory grew by {grown} KiB for {length} bytes");
+    assert!(length > 100 * names, "all properties are listed");
+    assert!(grown < ANSWER_MAX_KIB * names / million::NAMES, "memory grew by {grown} KiB for {length} bytes");
 }

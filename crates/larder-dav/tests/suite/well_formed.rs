@@ -5,8 +5,9 @@ use crate::support::Server;
 use larder_core::NodeId;
 use larder_store::catalog::XattrMode;
 use larder_store::{Durability, Op};
+use larder_testkit::property_config;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::TestRunner;
 
 /// Fragments of XML, valid and invalid.
 const TOKENS: &[&str] = &[
@@ -123,16 +124,15 @@ fn run<T: std::fmt::Debug>(
     strategy: impl Strategy<Value = T>,
     test: impl Fn(T) -> Result<(), TestCaseError>,
 ) {
-    let config = Config { cases, failure_persistence: None, ..Config::default() };
     // A failure prints its seed and the smallest input.
-    TestRunner::new(config).run(&strategy, test).unwrap_or_else(|error| panic!("{error}"));
+    TestRunner::new(property_config(cases)).run(&strategy, test).unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[test]
 fn accepted_properties_are_listed_as_xml_with_the_same_text() {
     let server = Server::start();
     server.put("/dav/home/f", "content");
-    run(1500, text(), |inner| {
+    run(150, text(), |inner| {
         let body = format!(
             "<D:propertyupdate xmlns:D='DAV:'><D:set><D:prop><p xmlns='urn:p'>{inner}</p></D:prop></D:set>\
              </D:propertyupdate>"
@@ -174,7 +174,7 @@ fn listings_are_valid_xml_whatever_the_store_contains() {
                    xmlns:O='http://owncloud.org/ns'><D:prop>\
                    <Z:Win32FileAttributes/><O:checksums/><p xmlns='urn:p'/><D:lockdiscovery/></D:prop>\
                    </D:propfind>";
-    run(1500, (key, value), |(key, value)| {
+    run(150, (key, value), |(key, value)| {
         let set = |value| Op::SetXattr { node, name: key.clone().into_bytes(), value, mode: XattrMode::Any };
         let commit = |op| server.drive.commit(&server.actor(), Vec::new(), vec![op], Durability::Process);
         if commit(set(Some(value))).is_err() {

@@ -141,6 +141,7 @@ impl Material for Records<'_> {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_server_accepts_many_short_records_between_holes() {
     let chunk = BackingStore::Chunk { id: ChunkId([7; 32]), skip: 0, whole: 14 };
     // The short records are new, or an earlier version had them already.

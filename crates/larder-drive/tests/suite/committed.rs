@@ -11,6 +11,7 @@ use larder_drive::{
 use larder_store::catalog::{Attrs, CatalogRecords, RawTable, Replace, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, Durability, Expect, KvCatalog, Op};
+use larder_testkit::scaled;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
@@ -79,12 +80,7 @@ impl Fixture {
 }
 
 fn noise(len: usize, seed: u64) -> Vec<u8> {
-    let mut state = seed | 1;
-    let step = std::iter::repeat_with(|| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 56) as u8
-    });
-    step.take(len).collect()
+    larder_testkit::Random::new(seed).bytes(len)
 }
 
 #[test]
@@ -377,7 +373,7 @@ fn a_lock_and_a_concurrent_commit_exclude_each_other() {
             }
         });
         let version = || f.catalog.node(id).expect("node exists").version;
-        let changed = (0..2000).any(|_| {
+        let changed = (0..scaled(500)).any(|_| {
             let lock = f.drive.locks().acquire(&other, lock_of(id, false)).expect("lock was acquired");
             let locked = version();
             let changed = (0..50).any(|_| version() != locked);

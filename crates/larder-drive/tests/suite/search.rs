@@ -7,7 +7,7 @@ use larder_store::catalog::{NewNode, Replace, Unlink};
 use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Durability, KvCatalog, Op};
-use larder_testkit::{Random, number};
+use larder_testkit::{Random, scaled};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -204,7 +204,7 @@ fn lost_events_and_errors_hide_no_name_from_later_searches() {
 #[test]
 fn each_search_of_many_names_is_measured() {
     let f = Fixture::new();
-    let count = number("LARDER_SEARCH_NAMES", 20_000);
+    let count = scaled(10_000).min(1_000_000);
     for start in (0..count).step_by(100) {
         let folder = f.drive.catalog().new_id().expect("an id is reserved");
         let mut ops = vec![create(folder, ROOT, name(&format!("{start}")), NodeKind::Folder)];

@@ -8,8 +8,8 @@ use larder_store::catalog::{Attrs, Unlink};
 use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Durability, KvCatalog, Op};
-use larder_testkit::Random;
-use larder_testkit::million::{self, NAMES};
+use larder_testkit::million;
+use larder_testkit::{Random, scaled};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -145,6 +145,7 @@ fn a_large_folder_is_read_once_for_all_orders() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn pages_begin_at_any_place_while_a_folder_changes() {
     let server = Server::new();
     for ops in million::batches(server.drive.catalog(), ROOT).take(10) {
@@ -172,15 +173,17 @@ fn pages_begin_at_any_place_while_a_folder_changes() {
 }
 
 #[test]
-fn a_million_entries_are_listed_by_time() {
-    /// Without a common divisor with the number of names, so that each time occurs once.
-    const STEP: u64 = 387_420_489;
+fn huge_folders_are_listed_by_time() {
+    /// A prime, so that each time occurs once.
+    const STEP: u64 = 1_000_000_007;
     let server = Server::new();
+    let batches = scaled(2).min(million::NAMES / million::BATCH);
+    let names = batches * million::BATCH;
     let mut number = 0;
-    for mut ops in million::batches(server.drive.catalog(), ROOT) {
+    for mut ops in million::batches(server.drive.catalog(), ROOT).take(batches as usize) {
         for op in &mut ops {
             let Op::Create { node, .. } = op else { continue };
-            node.mtime = Some(Timestamp((number * STEP % NAMES) as i64));
+            node.mtime = Some(Timestamp((number * STEP % names) as i64));
             number += 1;
         }
         server.commit(ops);
@@ -192,8 +195,8 @@ fn a_million_entries_are_listed_by_time() {
         let order = SortOrder { by: SortBy::ModifiedAt, is_descending };
         let mut slowest = Duration::ZERO;
         let mut next: Option<Vec<u8>> = None;
-        let mut expected = 0..NAMES as i64;
-        for _ in 0..100 {
+        let mut expected = 0..names as i64;
+        for _ in 0..batches {
             let begun = Instant::now();
             let page = server.page(order, start_after(next.as_deref()));
             slowest = slowest.max(begun.elapsed());
@@ -204,6 +207,6 @@ fn a_million_entries_are_listed_by_time() {
             }
             next = page.next;
         }
-        println!("the slowest of 100 later pages took {slowest:?}");
+        println!("the slowest of {batches} later pages took {slowest:?}");
     }
 }

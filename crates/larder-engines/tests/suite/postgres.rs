@@ -21,8 +21,12 @@ const TIMES: LeaseTimes = LeaseTimes {
 /// True if a commit waits for the standby.
 const COMMIT_WAITS: &str = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
-fn postgres() -> Postgres {
-    Postgres::start().expect("PostgreSQL is installed: `tests/run` does that")
+fn postgres() -> Option<Postgres> {
+    let server = Postgres::start();
+    if server.is_none() {
+        larder_testkit::skip("PostgreSQL is not installed");
+    }
+    server
 }
 
 fn applicant(seat: &str) -> Applicant {
@@ -81,8 +85,9 @@ fn kind<T>(outcome: Result<T>) -> Option<ErrorKind> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn the_next_owner_gets_the_rows_and_fences_the_former() {
-    let server = postgres();
+    let Some(server) = postgres() else { return };
     let former = first_owner(&server.url());
     let other_drive = first_owner(&format!("{}?name=other", server.url()));
     // More than one statement reads or deletes.
@@ -104,8 +109,9 @@ fn the_next_owner_gets_the_rows_and_fences_the_former() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn take_overs_under_load_leave_no_late_row() {
-    let server = postgres();
+    let Some(server) = postgres() else { return };
     let mut random = Random::seeded();
     let mut owner = first_owner(&server.url());
     let mut rivals = [0; 2].map(|_| candidate(&server.url(), applicant("a")));
@@ -142,8 +148,9 @@ fn take_overs_under_load_leave_no_late_row() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn servers_that_start_at_once_make_the_tables_once() {
-    let server = postgres();
+    let Some(server) = postgres() else { return };
     let url = server.url();
     std::thread::scope(|scope| {
         for _ in 0..6 {
@@ -154,8 +161,9 @@ fn servers_that_start_at_once_make_the_tables_once() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn a_lease_ends_before_another_server_takes_over() {
-    let mut server = postgres();
+    let Some(mut server) = postgres() else { return };
     let owner = first_owner(&server.url());
     server.kill();
     eventually(|| owner.lease_left().is_zero().then_some(()));
@@ -178,8 +186,9 @@ fn a_lease_ends_before_another_server_takes_over() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn a_released_drive_is_taken_over_at_once() {
-    let server = postgres();
+    let Some(server) = postgres() else { return };
     let owner = first_owner(&server.url());
     owner.release().expect("the drive is released");
     assert!(owner.lease_left().is_zero() && owner.append(row(100, 1))().is_err());
@@ -188,8 +197,9 @@ fn a_released_drive_is_taken_over_at_once() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn a_cancelled_commit_counts_only_once_the_standby_has_it() {
-    let mut primary = postgres();
+    let Some(mut primary) = postgres() else { return };
     let mut standby = primary.start_standby(Machine::default());
     primary.set("synchronous_commit", "off");
     // No renewal waits in place of the row.
@@ -217,8 +227,9 @@ fn a_cancelled_commit_counts_only_once_the_standby_has_it() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn an_owner_goes_on_when_a_silent_primary_is_replaced() {
-    let primary = postgres();
+    let Some(primary) = postgres() else { return };
     let standby = primary.start_standby(Machine::default());
     let owner = first_owner(&primary.url_with(&standby));
     owner.append(row(100, 1))().expect("the row is stored");
@@ -233,8 +244,9 @@ fn an_owner_goes_on_when_a_silent_primary_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn a_database_that_was_set_back_or_stays_away_ends_the_owner() {
-    let mut server = postgres();
+    let Some(mut server) = postgres() else { return };
     let owner = first_owner(&server.url());
     owner.append(row(100, 1))().expect("the row is stored");
     server.sql("UPDATE larder_drives SET stop = 100; DELETE FROM larder_tail");
@@ -247,8 +259,9 @@ fn a_database_that_was_set_back_or_stays_away_ends_the_owner() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn other_keys_and_later_tables_are_refused() {
-    let server = postgres();
+    let Some(server) = postgres() else { return };
     let other = || candidate(&server.url(), Applicant { mark: "other".into(), ..applicant("a") });
     // A server that could not open the copy leaves no mark.
     drop(take_over(&mut other()));
@@ -262,8 +275,9 @@ fn other_keys_and_later_tables_are_refused() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn passwords_and_certificates_of_databases_are_checked() {
-    let server = postgres();
+    let Some(server) = postgres() else { return };
     server.sql("CREATE ROLE guarded LOGIN SUPERUSER PASSWORD 'secret'");
     let watch = |query: &str, password: &[u8]| {
         let url = format!("postgres://guarded@{}/postgres?{query}", server.address());

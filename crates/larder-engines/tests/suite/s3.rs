@@ -27,8 +27,14 @@ fn in_memory() -> Bucket {
     Bucket::in_memory(Ipv4Addr::LOCALHOST.into(), MemoryObjects::new())
 }
 
-fn both_stores() -> [Bucket; 2] {
-    [Bucket::start(), in_memory()]
+/// Starts Garage. If it is not installed, reports the test as skipped and returns `None`.
+fn garage() -> Option<Bucket> {
+    let bucket = Bucket::start();
+    if bucket.objects().is_some() {
+        larder_testkit::skip("garage is not installed");
+        return None;
+    }
+    Some(bucket)
 }
 
 fn explained(error: &Error) -> String {
@@ -75,67 +81,82 @@ fn line_to(store: SocketAddr, on_the_way: fn(&mut [u8])) -> SocketAddr {
 
 #[test]
 fn objects_are_stored_read_in_parts_and_deleted() -> larder_core::Result<()> {
+    check_objects(&in_memory())
+}
+
+fn check_objects(bucket: &Bucket) -> larder_core::Result<()> {
     let body = Bytes::from(Random::seeded().bytes(3 << 20));
-    for bucket in both_stores() {
-        let s3 = client(&bucket.url("a drive/\u{e9}+"));
-        assert_eq!(s3.get("log/1", None)?, None);
-        assert_eq!(s3.get("log/1", Some(0..1))?, None);
-        s3.put("log/1", body.clone())?;
-        assert!(s3.get("log/1", None)? == Some(body.clone()));
-        assert!(s3.get("log/1", Some(5..2_000_000))? == Some(body.slice(5..2_000_000)));
-        assert!(s3.get("log/1", Some(3_000_000..4_000_000))? == Some(body.slice(3_000_000..)));
-        assert_eq!(s3.get("log/1", Some(4_000_000..4_000_001))?, Some(Bytes::new()));
-        assert_eq!(client(&bucket.url("other")).get("log/1", None)?, None);
-        s3.put("log/1", Bytes::new())?;
-        assert_eq!(s3.get("log/1", None)?, Some(Bytes::new()));
-        s3.delete("log/1")?;
-        s3.delete("log/1")?;
-        assert_eq!(s3.get("log/1", None)?, None);
-    }
+    let s3 = client(&bucket.url("a drive/\u{e9}+"));
+    assert_eq!(s3.get("log/1", None)?, None);
+    assert_eq!(s3.get("log/1", Some(0..1))?, None);
+    s3.put("log/1", body.clone())?;
+    assert!(s3.get("log/1", None)? == Some(body.clone()));
+    assert!(s3.get("log/1", Some(5..2_000_000))? == Some(body.slice(5..2_000_000)));
+    assert!(s3.get("log/1", Some(3_000_000..4_000_000))? == Some(body.slice(3_000_000..)));
+    assert_eq!(s3.get("log/1", Some(4_000_000..4_000_001))?, Some(Bytes::new()));
+    assert_eq!(client(&bucket.url("other")).get("log/1", None)?, None);
+    s3.put("log/1", Bytes::new())?;
+    assert_eq!(s3.get("log/1", None)?, Some(Bytes::new()));
+    s3.delete("log/1")?;
+    s3.delete("log/1")?;
+    assert_eq!(s3.get("log/1", None)?, None);
     Ok(())
 }
 
 #[test]
 fn wrong_settings_are_named_and_never_look_like_no_object() {
-    for bucket in both_stores() {
-        let url = bucket.url("p");
-        let mut cases = vec![
-            (client(&url.replace(Bucket::NAME, "other")), "does not exist"),
-            (client(&url.replace(Bucket::REGION, "mars")), "set region=garage"),
-            (client_with(&url, "GK000000000000000000000000", Bucket::SECRET), "AWS_ACCESS_KEY_ID"),
-        ];
-        if bucket.objects().is_none() {
-            cases.push((client_with(&url, Bucket::KEY_ID, "wrong"), "AWS_SECRET_ACCESS_KEY"));
-        }
-        for (s3, expected) in cases {
-            for result in [s3.get("a", None).map(drop), s3.put("a", "text".into()), s3.delete("a")] {
-                let error = result.expect_err(expected);
-                let text = explained(&error);
-                assert!(text.contains(expected) && !text.contains("X-Amz"), "{text}");
-                assert_eq!(error.kind() == ErrorKind::Denied, expected.starts_with("AWS"), "{text}");
-            }
+    check_wrong_settings(&in_memory());
+}
+
+fn check_wrong_settings(bucket: &Bucket) {
+    let url = bucket.url("p");
+    let mut cases = vec![
+        (client(&url.replace(Bucket::NAME, "other")), "does not exist"),
+        (client(&url.replace(Bucket::REGION, "mars")), "set region=garage"),
+        (client_with(&url, "GK000000000000000000000000", Bucket::SECRET), "AWS_ACCESS_KEY_ID"),
+    ];
+    if bucket.objects().is_none() {
+        cases.push((client_with(&url, Bucket::KEY_ID, "wrong"), "AWS_SECRET_ACCESS_KEY"));
+    }
+    for (s3, expected) in cases {
+        for result in [s3.get("a", None).map(drop), s3.put("a", "text".into()), s3.delete("a")] {
+            let error = result.expect_err(expected);
+            let text = explained(&error);
+            assert!(text.contains(expected) && !text.contains("X-Amz"), "{text}");
+            assert_eq!(error.kind() == ErrorKind::Denied, expected.starts_with("AWS"), "{text}");
         }
     }
 }
 
 #[test]
 fn a_store_that_was_killed_or_paused_is_used_again() -> larder_core::Result<()> {
-    for bucket in both_stores() {
-        let s3 = client(&bucket.url("p"));
-        s3.put("a", "text".into())?;
-        bucket.kill();
-        assert_eq!(s3.get("a", None).expect_err("the store is down").kind(), ErrorKind::Unavailable);
-        bucket.restart();
-        assert_eq!(s3.get("a", None)?, Some("text".into()));
-        bucket.pause();
-        let impatient = client(&bucket.url("p")).with_stall(Duration::from_millis(200));
-        for result in [impatient.get("a", None).map(drop), impatient.put("b", vec![0; 16 << 20].into())] {
-            assert!(explained(&result.expect_err("the store is paused")).contains("does not answer"));
-        }
-        bucket.resume();
-        assert_eq!(s3.get("a", None)?, Some("text".into()));
+    check_outages(&in_memory())
+}
+
+fn check_outages(bucket: &Bucket) -> larder_core::Result<()> {
+    let s3 = client(&bucket.url("p"));
+    s3.put("a", "text".into())?;
+    bucket.kill();
+    assert_eq!(s3.get("a", None).expect_err("the store is down").kind(), ErrorKind::Unavailable);
+    bucket.restart();
+    assert_eq!(s3.get("a", None)?, Some("text".into()));
+    bucket.pause();
+    let impatient = client(&bucket.url("p")).with_stall(Duration::from_millis(200));
+    for result in [impatient.get("a", None).map(drop), impatient.put("b", vec![0; 16 << 20].into())] {
+        assert!(explained(&result.expect_err("the store is paused")).contains("does not answer"));
     }
+    bucket.resume();
+    assert_eq!(s3.get("a", None)?, Some("text".into()));
     Ok(())
+}
+
+#[test]
+#[ignore = "needs Garage; tests/run runs it"]
+fn garage_behaves_like_the_store_in_memory() -> larder_core::Result<()> {
+    let Some(bucket) = garage() else { return Ok(()) };
+    check_objects(&bucket)?;
+    check_wrong_settings(&bucket);
+    check_outages(&bucket)
 }
 
 #[test]
@@ -168,6 +189,7 @@ fn a_call_that_waits_can_be_cancelled() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_slow_line_is_not_a_stall() -> larder_core::Result<()> {
     let bucket = in_memory();
     // 4 MB/s at most, so that each direction takes twice as long as a stall.
@@ -179,11 +201,9 @@ fn a_slow_line_is_not_a_stall() -> larder_core::Result<()> {
 }
 
 #[test]
+#[ignore = "needs Garage; tests/run runs it"]
 fn the_store_refuses_an_upload_that_was_changed_on_the_way() {
-    let bucket = Bucket::start();
-    if bucket.objects().is_some() {
-        return println!("skipped: only Garage checks uploads");
-    }
+    let Some(bucket) = garage() else { return };
     let line = line_to(bucket.address(), |bytes| {
         bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = 1)
     });

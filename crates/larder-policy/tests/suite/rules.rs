@@ -371,7 +371,7 @@ fn some_path() -> impl Strategy<Value = Vec<&'static str>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
+    #![proptest_config(larder_testkit::property_config(500))]
 
     #[test]
     fn decisions_equal_those_of_a_naive_matcher(

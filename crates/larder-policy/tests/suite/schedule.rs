@@ -4,6 +4,7 @@ use jiff::civil::{Date, DateTime, date};
 use jiff::tz::TimeZone;
 use larder_core::Timestamp;
 use larder_policy::schedule::{Days, ShortMonth, TimeOfDay, Timing};
+use larder_testkit::{property_config, scaled};
 use proptest::prelude::*;
 
 /// Zones with different changes of their clocks: by an hour and by half an hour, at night and at midnight, in
@@ -120,14 +121,14 @@ fn years(first: i16, count: i16) -> [Date; 2] {
 }
 
 #[test]
-fn runs_of_forty_years_match_a_slow_search() {
+fn runs_of_many_years_match_a_slow_search() {
     let monthly = |day| Rule::Monthly(day, ShortMonth::LastDay);
     let rules = [Rule::Daily, Rule::Weekly(6), monthly(31), Rule::Monthly(29, ShortMonth::Skip), monthly(-1)];
     for (number, zone) in (0..).zip(ZONES) {
         for (rule, kind) in rules.into_iter().zip(0..) {
             // 02:00, and the quarters around midnight and the usual changes.
             let quarter = if kind == 0 { 8 } else { (number + 3 * kind) % 16 };
-            check(zone, rule, quarter, years(FIRST_YEAR, YEARS));
+            check(zone, rule, quarter, years(FIRST_YEAR, scaled(2).min(YEARS as u64) as i16));
         }
     }
 }
@@ -143,7 +144,7 @@ fn rules() -> impl Strategy<Value = Rule> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(property_config(80))]
 
     #[test]
     fn any_schedule_matches_a_slow_search_for_a_year(

@@ -118,6 +118,7 @@ fn slow_transfer_does_not_delay_others_and_readers_go_first() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn rates_are_kept_within_three_per_cent_and_shared_within_ten() {
     for late_ns in [0, 1_100_000, 7_000_000] {
         for rate_kib in [64, 200, 500, 1024, 5 << 10, 50 << 10, 500 << 10] {

@@ -3,6 +3,7 @@
 use larder_core::ErrorKind;
 use larder_policy::transfer::{Parties, TransferEvent, TransferInput};
 use larder_policy::{FileTransfer, TransferSource, TransferState};
+use larder_testkit::property_config;
 use proptest::prelude::*;
 
 fn device(number: u8) -> TransferSource {
@@ -43,6 +44,8 @@ fn follow(moves: Option<bool>, event: TransferEvent) -> Option<bool> {
 }
 
 proptest! {
+    #![proptest_config(property_config(256))]
+
     #[test]
     fn histories_of_transfers_are_consistent(
         total_bytes in prop_oneof![Just(0_u64), Just(100)],

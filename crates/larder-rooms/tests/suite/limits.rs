@@ -213,6 +213,7 @@ fn a_room_holds_a_bounded_number_of_everything() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn lists_of_files_are_bounded_across_rooms() {
     let server = Server::with(RoomLimits::default());
     let path = ["a".repeat(255).as_str(); 15].join("/");

@@ -1,9 +1,8 @@
 //! The bytes: any range arrives, and only a few pieces are held.
 
 use crate::support::{PIECE, Server, file_of, kind, offer_of, take};
-use futures_util::FutureExt;
 use larder_core::ErrorKind::Conflict;
-use larder_messages::RoomStatus::{Active, Cancelled, Completed, Failed};
+use larder_messages::RoomStatus::{Active, Completed};
 use larder_messages::{RoomAccept, RoomOffer, RoomReport};
 use larder_rooms::RoomLimits;
 use larder_testkit::Random;

@@ -2,7 +2,7 @@
 
 use crate::support::{PIECE, Person, ROOM, Server, file_of, kind, offer_of, take, user};
 use futures_util::FutureExt;
-use larder_core::ErrorKind::{Conflict, Exists, Invalid, NotFound, RateLimited};
+use larder_core::ErrorKind::{Conflict, Exists, Invalid, RateLimited};
 use larder_messages::RoomStatus::{Active, Cancelled, Completed, Failed, Paused, Pending, Rejected};
 use larder_messages::{RoomAccept, RoomMessage, RoomOffer, RoomReport, RoomTransfer};
 use larder_rooms::{RoomLimits, SILENCE_MAX};

@@ -212,6 +212,7 @@ fn chain(f: &Fixture, top: NodeId, text: &str, folders: usize) -> NodeId {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn no_tree_gets_deeper_than_the_longest_path() {
     let f = Fixture::new();
     let deep = f.make(ROOT, "deep", NodeKind::Folder);

@@ -4,6 +4,7 @@
 use crate::log::fixture::copy;
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{LogParts, LogSettings, LogStore};
+use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -130,6 +131,8 @@ fn run(steps: Vec<Step>) {
 }
 
 proptest! {
+    #![proptest_config(property_config(24))]
+
     #[test]
     fn log_behaves_like_a_map(steps in prop::collection::vec(step(), 1..60)) {
         run(steps);

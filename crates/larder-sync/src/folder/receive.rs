@@ -219,7 +219,7 @@ impl Round<'_> {
                 let file = partial.file();
                 self.complete(path, &Download::new(self.origin, node, head)?, file, sources)?;
                 entry::set(file, &wanted, self.with_xattrs).and_then(|()| settle(file)).map_err(failed)?;
-                partial.close();
+                partial.keep();
             }
             ItemContent::Symlink(target) => {
                 // One may be left over from an interrupted run.

@@ -71,7 +71,7 @@ fn a_folder_that_may_not_be_mounted_withdraws_nothing() {
     let place = tempfile::tempdir().expect("the temporary folder is created");
     if fs::metadata(place.path()).and_then(|found| found.created()).is_err() {
         // Then only its disk identifies a folder, and there is no other disk.
-        println!("skipped: the file system keeps no times of birth");
+        larder_testkit::skip("the file system does not record creation times");
         return;
     }
     let [dir, disk] = ["footage", "disk"].map(|name| place.path().join(name));

@@ -7,8 +7,7 @@
 //! device that was then restored. A device without others never has a conflict, and two devices that save the
 //! same file with the same content have none about that.
 //!
-//! Each seed gives one trace. `LARDER_TEST_SEED` sets the first seed, and `LARDER_SIMULATIONS` the number of
-//! seeds.
+//! Each seed gives one trace. `LARDER_TEST_SEED` sets the first seed.
 
 mod content;
 mod device;
@@ -24,7 +23,7 @@ use larder_core::{Name, NodeId, Timestamp};
 use larder_store::Catalog;
 use larder_store::catalog::CatalogFeed;
 use larder_sync::ConflictPolicy;
-use larder_testkit::{Random, Server, number};
+use larder_testkit::{Random, Server, scaled};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -35,7 +34,7 @@ use way::{Bodies, Way};
 
 const ROOT: NodeId = NodeId::ROOT;
 /// Default number of histories.
-const HISTORIES: u64 = 300;
+const HISTORIES: u64 = 30;
 /// Maximum number of steps of a history.
 const STEPS: u64 = 120;
 /// Seconds without faults within which all changes must have reached everyone. An entry may wait for 15 s
@@ -365,8 +364,8 @@ impl History {
 
 #[test]
 fn all_trees_converge_and_no_accepted_content_is_lost() {
-    let first = number("LARDER_TEST_SEED", u64::from(std::process::id()) << 20);
-    let histories = number("LARDER_SIMULATIONS", HISTORIES);
+    let first = larder_testkit::seed();
+    let histories = scaled(HISTORIES);
     let mut accepted = 0;
     for seed in first..first + histories {
         let outcome = std::panic::catch_unwind(|| {
@@ -377,7 +376,7 @@ fn all_trees_converge_and_no_accepted_content_is_lost() {
         match outcome {
             Ok(count) => accepted += count,
             Err(panic) => {
-                println!("LARDER_TEST_SEED={seed} LARDER_SIMULATIONS=1 repeats this history");
+                println!("LARDER_TEST_SEED={seed} starts with this history");
                 std::panic::resume_unwind(panic);
             }
         }

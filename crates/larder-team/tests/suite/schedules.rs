@@ -344,6 +344,7 @@ fn schedules_of_others_are_neither_seen_nor_made() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_run_is_found_at_once_among_100_000_that_are_due() {
     let (team, store, laptop, schedule) = scheduled();
     let stored = store.catalog.stored(RecordTable::Schedules, schedule.id.as_bytes());

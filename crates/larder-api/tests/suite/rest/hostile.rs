@@ -5,11 +5,11 @@ use crate::support::World;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use larder_testkit::{Random, changed, number};
+use larder_testkit::{Random, changed, scaled};
 use serde_json::json;
 
-/// How many requests are sent, unless `LARDER_HOSTILE_ROUNDS` sets another number.
-const ROUNDS: u64 = 4000;
+/// How many requests are sent at scale 1.
+const ROUNDS: u64 = 2000;
 
 const JSON: &str = "content-type:application/json";
 const BYTES: &str = "content-type:application/octet-stream";
@@ -82,7 +82,7 @@ fn changed_requests_cause_no_internal_error() {
     ];
     let of_user = of_user.map(|parts| (&ann, parts));
     let seeds = [&of_user[..], &of_device.map(|parts| (&device, parts))].concat();
-    for round in 0..number("LARDER_HOSTILE_ROUNDS", ROUNDS) {
+    for round in 0..scaled(ROUNDS) {
         let (by, parts) = *random.one_of(&seeds);
         let (_, others) = *random.one_of(&seeds);
         let mut parts = parts.map(|part| part.as_bytes().to_vec());

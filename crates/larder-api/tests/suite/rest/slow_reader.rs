@@ -135,7 +135,7 @@ fn a_client_that_reads_too_slowly_has_to_list_again() {
 #[test]
 fn a_client_stays_connected_while_events_take_long() {
     // A busy machine may stop the client, but hardly for the three heartbeats that it may be silent.
-    let heartbeat = Duration::from_secs(4);
+    let heartbeat = Duration::from_secs(1);
     let world = World::with(|settings| ApiSettings { heartbeat, ..settings });
     let mut reader = Reader::open(&world, &caller(&world, "ann"));
     world.folder(ROOT, "first");

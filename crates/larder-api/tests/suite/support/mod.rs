@@ -38,11 +38,16 @@ pub const START_S: i64 = 1_767_225_600;
 /// The longest wait for an expected event.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Fills `bytes` with pseudo-random data, the same in each run.
+/// Fills `bytes` with pseudo-random data, from a sequence that all tests share.
 pub fn noise(bytes: &mut [u8]) {
     static STATE: AtomicU64 = AtomicU64::new(1);
+    noise_from(&STATE, bytes);
+}
+
+/// Fills `bytes` from the sequence whose position is `state`.
+pub fn noise_from(state: &AtomicU64, bytes: &mut [u8]) {
     for byte in bytes {
-        let mut z = STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
+        let mut z = state.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         *byte = (z ^ (z >> 27)) as u8;
     }
@@ -50,9 +55,9 @@ pub fn noise(bytes: &mut [u8]) {
 
 /// Returns `len` bytes that differ from those of every other call.
 pub fn random(len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    noise(&mut bytes);
-    bytes
+    let mut seed = [0; 8];
+    noise(&mut seed);
+    larder_testkit::Random::new(u64::from_le_bytes(seed)).bytes(len)
 }
 
 pub fn name(name: impl AsRef<[u8]>) -> Name {
@@ -157,6 +162,11 @@ impl World {
     }
 
     pub fn with(change: impl FnOnce(ApiSettings) -> ApiSettings) -> World {
+        Self::with_random(noise, change)
+    }
+
+    /// Like [`World::with`], for a test that has to know the generated ids and tokens.
+    pub fn with_random(random: fn(&mut [u8]), change: impl FnOnce(ApiSettings) -> ApiSettings) -> World {
         let clock = Clock::manual(Timestamp::new(START_S, 0));
         let catalog =
             KvCatalog::open(MemoryKv::default(), clock.now(), (1000, 100)).expect("the catalog opens");
@@ -165,7 +175,7 @@ impl World {
             chunks: Arc::new(Faulty::new(MemoryChunks::default(), faults.clone())),
             catalog: Arc::new(Faulty::new(catalog, faults.clone())),
             clock,
-            random: noise,
+            random,
         };
         // Disable the drive's chunk cache, so that store faults become visible.
         let settings = larder_drive::DriveSettings { chunk_cache_bytes: 0, ..Default::default() };
@@ -193,9 +203,10 @@ impl World {
     ) -> World {
         let catalog = parts.catalog.clone();
         let clock = parts.clock.clone();
+        let random = parts.random;
         let drive = Drive::open(parts, settings).expect("the drive opens");
         let store = Arc::new(MemoryProjects::new(catalog));
-        let parts = TeamParts { store, home: drive.clone(), clock: clock.clone(), random: noise };
+        let parts = TeamParts { store, home: drive.clone(), clock: clock.clone(), random };
         let team = Team::open(parts, TeamSettings::default()).expect("the team opens");
         // A store that is opened again has its users already.
         if team.accounts().list(None, 1).expect("the users are readable").items.is_empty() {
@@ -203,7 +214,7 @@ impl World {
                 team.accounts().add_with_hash(name, role, HASH).expect("the user is added");
             }
         }
-        let api = Apis::new(&team, change(ApiSettings::new(noise)));
+        let api = Apis::new(&team, change(ApiSettings::new(random)));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("the runtime starts");
         World { api, team, drive, clock, faults: Faults::default(), runtime }

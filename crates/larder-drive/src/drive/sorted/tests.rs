@@ -5,7 +5,7 @@ use larder_core::{Head, Name, NodeContent, NodeKind, Timestamp};
 use larder_store::catalog::{Attrs, Commit, Durability, NewNode, Op, Replace, Unlink, entries};
 use larder_store::memory::MemoryKv;
 use larder_store::{Committed, KvCatalog};
-use larder_testkit::{Random, million};
+use larder_testkit::{Random, million, scaled};
 
 const ROOT: NodeId = NodeId::ROOT;
 
@@ -144,7 +144,7 @@ fn listed(index: &FolderIndex, order: SortOrder, limit: usize) -> Vec<Name> {
 #[test]
 fn an_index_has_the_order_of_a_changing_folder() {
     let mut random = Random::seeded();
-    for _ in 0..30 {
+    for _ in 0..scaled(6) {
         let mut world = World::new(Random::new(random.next()));
         // With some entries a step, all that happens to a large folder happens here.
         let mut index = world.index(world.folders[0], 1 + random.below(20) as usize);

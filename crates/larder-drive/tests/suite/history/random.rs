@@ -119,20 +119,22 @@ fn check(before: &[Step], after: &[Step], victim: usize) -> TestCaseResult {
 }
 
 proptest! {
+    #![proptest_config(larder_testkit::property_config(32))]
+
     #[test]
     fn no_content_of_a_path_is_lost((before, after, victim) in history()) {
         check(&before, &after, victim)?;
     }
 }
 
-/// The shrunk failure of `PROPTEST_RNG_SEED=2457094247`: `put /a; mv /a /b; mv /b /a`.
+/// The shrunk failure of seed 2457094247: `put /a; mv /a /b; mv /b /a`.
 #[test]
 fn a_file_that_is_moved_away_and_back_loses_no_content() {
     let steps = [Step::Put(0, 0), Step::Move(0, 1), Step::Move(1, 0)];
     check(&steps, &[], 0).expect("the property holds");
 }
 
-/// The shrunk failure of `PROPTEST_RNG_SEED=2196288679`: `mkdir /b; mkdir /a; mv /a /b/y; mv /b/y /a`.
+/// The shrunk failure of seed 2196288679: `mkdir /b; mkdir /a; mv /a /b/y; mv /b/y /a`.
 #[test]
 fn a_folder_that_is_moved_away_and_back_loses_no_content() {
     let steps = [Step::Mkdir(1), Step::Mkdir(0), Step::Move(0, 9), Step::Move(9, 0)];

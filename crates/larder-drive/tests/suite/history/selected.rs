@@ -3,6 +3,7 @@
 use super::{Fixture, SECOND, path};
 use larder_core::{ErrorKind, Timestamp};
 use larder_drive::{DeletionFilter, RestoredMany};
+use larder_testkit::scaled;
 use std::time::{Duration, Instant};
 
 fn by(user: &str) -> DeletionFilter {
@@ -98,16 +99,16 @@ fn one_that_cannot_come_back_keeps_no_other() {
 }
 
 #[test]
-fn ten_thousand_deletions_come_back_quickly() {
-    const FILES: usize = 10_000;
+fn thousands_of_deletions_come_back_quickly() {
+    let files = scaled(2000).min(10_000) as usize;
     let f = Fixture::new();
-    for number in 0..FILES {
+    for number in 0..files {
         f.put(&format!("/{number}"), "x");
         f.rm(&format!("/{number}"));
     }
     let begun = Instant::now();
-    assert_eq!(f.undo(&by("ann")).paths.len(), FILES);
-    assert_eq!(f.tree().len(), FILES);
+    assert_eq!(f.undo(&by("ann")).paths.len(), files);
+    assert_eq!(f.tree().len(), files);
     // A commit for each would take minutes. A release build needs a tenth of this.
     assert!(begun.elapsed() < Duration::from_secs(60), "it took {:?}", begun.elapsed());
 }

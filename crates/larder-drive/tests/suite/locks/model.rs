@@ -1,6 +1,7 @@
 //! Random histories of locks, compared with a simple model.
 
 use super::*;
+use larder_testkit::property_config;
 
 /// A step of a random history.
 #[derive(Clone, Debug)]
@@ -161,7 +162,7 @@ fn place_of(f: &Fixture, node: NodeId) -> Option<(NodeId, Name)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(property_config(64))]
 
     #[test]
     fn the_lock_index_agrees_with_a_naive_model(history in acts()) {

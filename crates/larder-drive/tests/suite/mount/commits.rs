@@ -290,7 +290,7 @@ fn many_growing_files_share_bounded_memory() {
     }
     for (i, handle) in handles.iter().enumerate() {
         world.mount.flush(*handle).expect("the file is published");
-        let expected: Vec<u8> = (0..3).flat_map(|part| noise(i as u64 * 10 + part, 300_000)).collect();
+        let expected = [0, 1, 2].map(|part| noise(i as u64 * 10 + part, 300_000)).concat();
         assert!(world.committed(&format!("f{i}")).expect("file is committed") == expected, "file {i}");
     }
 }

@@ -3,6 +3,7 @@
 use super::world::{Backend, RDONLY, RDWR, World, noise};
 use larder_core::NodeId;
 use larder_drive::{Allocate, FileOffset, Handle, Seek};
+use larder_testkit::property_config;
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
@@ -297,7 +298,7 @@ fn history(backend: Backend, steps: &[Step]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, max_shrink_iters: 2000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 2000, ..property_config(16) })]
 
     #[test]
     fn files_match_the_model_over_memory(steps in prop::collection::vec(step(), 1..24)) {
@@ -306,7 +307,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 200, ..property_config(6) })]
 
     #[test]
     fn files_match_the_model_over_the_log(steps in prop::collection::vec(step(), 1..24)) {

@@ -4,6 +4,7 @@ use super::world::{Backend, RDONLY, RDWR, ROOT, World, name};
 use larder_core::ErrorKind;
 use larder_drive::{LockRequest, OpenFlags, RenameFlags};
 use larder_store::catalog::Unlink;
+use larder_testkit::scaled;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
@@ -209,7 +210,7 @@ fn a_file_removed_here_can_be_reopened_while_it_is_open() {
 #[test]
 fn a_new_file_renamed_during_its_close_keeps_its_bytes() {
     let world = world();
-    for round in 0..5000 {
+    for round in 0..scaled(500) {
         let (_, handle) = world.create("new");
         world.mount.write(handle, 0, b"bytes").expect("the file is written");
         let closing = AtomicBool::new(false);
@@ -232,7 +233,7 @@ fn a_new_file_renamed_during_its_close_keeps_its_bytes() {
 #[test]
 fn a_new_file_removed_at_once_stays_open() {
     let world = world();
-    for _ in 0..5000 {
+    for _ in 0..scaled(500) {
         thread::scope(|scope| {
             let maker = scope.spawn(|| world.create("new"));
             while world.mount.unlink(&world.actor, ROOT, &name("new")).is_err() {

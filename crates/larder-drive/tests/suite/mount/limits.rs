@@ -77,6 +77,7 @@ fn a_write_that_fails_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn many_holes_use_bounded_memory() {
     let world = World::new(Backend::Memory);
     let (_, handle) = world.create("file");

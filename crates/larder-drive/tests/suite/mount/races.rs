@@ -5,18 +5,21 @@ use super::world::{Backend, RDWR, ROOT, World, name};
 use larder_core::{ErrorKind, NodeId, Result};
 use larder_drive::{Destination, MakeKind, RenameFlags};
 use larder_store::catalog::{Replace, Unlink};
+use larder_testkit::scaled;
 use parking_lot::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
-
-/// How often a test replaces a file.
-const REPLACEMENTS: u32 = 3000;
 
 /// Stops a change of one node through another door after it found no writer, and before it commits. Dropping
 /// the gate lets the change continue.
 struct Gate {
     is_reached: Receiver<()>,
     _go_on: Sender<()>,
+}
+
+/// How often a test replaces a file.
+fn replacements() -> u32 {
+    scaled(300) as u32
 }
 
 impl Gate {
@@ -158,7 +161,7 @@ fn look_while_replaced(is_open: bool) {
     let (_, mut replaced) = world.create("file");
     thread::scope(|scope| {
         let replacing = scope.spawn(|| {
-            for _ in 0..REPLACEMENTS {
+            for _ in 0..replacements() {
                 let (_, handle) = world.create("new");
                 if !is_open {
                     world.mount.release(replaced).expect("the old file is closed");
@@ -193,13 +196,13 @@ fn a_listing_is_complete_while_names_are_removed() {
     const PAGE: usize = 100;
     let world = World::new(Backend::Memory);
     let removed = |n| name(&format!("a{n:04}"));
-    let names = (0..REPLACEMENTS).map(removed).chain((0..PAGE).map(|n| name(&format!("b{n}"))));
+    let names = (0..replacements()).map(removed).chain((0..PAGE).map(|n| name(&format!("b{n}"))));
     for name in names {
         world.mount.make(&world.actor, (ROOT, name), MakeKind::Fifo, 0o644).expect("the name is free");
     }
     thread::scope(|scope| {
         let removing = scope.spawn(|| {
-            for name in (0..REPLACEMENTS).map(removed) {
+            for name in (0..replacements()).map(removed) {
                 world.mount.unlink(&world.actor, ROOT, &name).expect("the name is removed");
             }
         });

@@ -248,6 +248,7 @@ fn files_deleted_before_they_were_sent_make_room() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_busy_database_costs_at_most_three_times_its_size() {
     for took in [20, 500].map(Duration::from_millis) {
         for has_log in [false, true] {

@@ -359,7 +359,7 @@ fn writers_in_separate_ranges_do_not_interfere() {
                 });
             }
         });
-        let expected: Vec<u8> = (0..4).flat_map(|writer| noise(writer * 100 + 5, range)).collect();
+        let expected = [0, 1, 2, 3].map(|writer| noise(writer * 100 + 5, range)).concat();
         assert!(world.read_all(handle) == expected);
         world.mount.flush(handle).expect("the file is published");
         assert!(world.committed("file").expect("file is committed") == expected);

@@ -4,6 +4,7 @@ use super::world::{Backend, RDWR, ROOT, World, name};
 use larder_core::{ErrorKind, Node, NodeId, NodeKind, Result};
 use larder_drive::{Handle, MakeKind, RenameFlags, Xattr};
 use larder_store::catalog::Attrs;
+use larder_testkit::property_config;
 use larder_testkit::tree_model::{self, Inode, Model, Op, RenameMode};
 use proptest::prelude::*;
 use std::fmt::Debug;
@@ -248,7 +249,7 @@ fn history(backend: Backend, steps: &[Step]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, max_shrink_iters: 4000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..property_config(96) })]
 
     #[test]
     fn names_follow_posix_over_memory(steps in prop::collection::vec(step(), 1..60)) {
@@ -257,7 +258,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 400, ..property_config(12) })]
 
     #[test]
     fn names_follow_posix_over_the_log(steps in prop::collection::vec(step(), 1..60)) {

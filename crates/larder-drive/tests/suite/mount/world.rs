@@ -142,14 +142,5 @@ pub fn name(text: &str) -> Name {
 
 /// Returns bytes that do not repeat. The same seed gives the same bytes.
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut out = Vec::with_capacity(len + 8);
-    while out.len() < len {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        out.extend_from_slice(&state.to_le_bytes());
-    }
-    out.truncate(len);
-    out
+    larder_testkit::Random::new(seed).bytes(len)
 }

@@ -16,11 +16,10 @@ use larder_policy::folder_sync::path::{is_below, joined, parent, rename, take};
 use larder_policy::folder_sync::{
     FolderTimes, Item, ItemContent, Row, Rows, SideState, SyncAction, Synced, TreePath, plan, renames,
 };
+use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Minimum number of histories. `PROPTEST_CASES` asks for more.
-const HISTORIES_MIN: u32 = 1000;
 /// Maximum number of rounds until both folders are equal.
 const ROUNDS_MAX: u32 = 50;
 
@@ -347,7 +346,7 @@ fn check(disk: Disk, history: Vec<Event>) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases.max(HISTORIES_MIN)))]
+    #![proptest_config(property_config(300))]
 
     #[test]
     fn both_folders_become_equal_and_lose_nothing(history in history()) {

@@ -3,7 +3,7 @@
 use super::world::{CHUNK_BYTES, CHUNKS, Flaw, Kind, MS, Peer, World};
 use larder_policy::Tick;
 use larder_policy::peers::{PartEnd, SourceId, Sources, WantedChunks};
-use larder_testkit::Random;
+use larder_testkit::{Random, scaled};
 use std::time::Duration;
 
 const ALL: u64 = u64::MAX;
@@ -182,8 +182,8 @@ fn simulate(count: usize, flaw: Flaw) -> Vec<&'static str> {
 }
 
 #[test]
-fn ten_thousand_peers_converge() {
-    assert_eq!(simulate(10_000, Flaw::None), [""; 0]);
+fn thousands_of_peers_converge() {
+    assert_eq!(simulate(scaled(1000).min(10_000) as usize, Flaw::None), [""; 0]);
 }
 
 #[test]

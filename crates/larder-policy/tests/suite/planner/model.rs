@@ -7,6 +7,7 @@ use larder_policy::plan::{
     RequestId, TransferRequest, Urgency,
 };
 use larder_policy::{Tick, TransferScope, retry};
+use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -359,7 +360,7 @@ fn history(batch: usize, steps: &[Step]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, ..property_config(100) })]
 
     #[test]
     fn planner_agrees_with_a_naive_model(

@@ -218,6 +218,7 @@ fn queued_job_can_become_more_urgent() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn full_planner_refuses_bulk_work_but_accepts_readers() {
     let mut world = World::new();
     world.transfer(1, Urgency::Pin, 0..CHUNKS_MAX as u32);
@@ -236,6 +237,7 @@ fn full_planner_refuses_bulk_work_but_accepts_readers() {
 /// Prints the measured times. The bound is a hundred times as high, and counts for the median of many parts,
 /// so that the test passes on a busy machine.
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn choosing_among_a_million_chunks_takes_under_100_us() {
     const CHUNKS: u32 = 1_000_000;
     const CHOICES: u32 = 100_000;

@@ -5,6 +5,7 @@ use larder_core::NodeId;
 use larder_policy::plan::{
     ChunkRequest, JobId, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest, Urgency,
 };
+use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -168,7 +169,7 @@ fn urgency() -> impl Strategy<Value = Urgency> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
+    #![proptest_config(property_config(100))]
 
     #[test]
     fn all_work_ends_and_no_chunk_is_abandoned_twice(

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn the_depth_limit_applies_to_large_trees() {
     let f = Fixture::new();
     let large = f.make(ROOT, "large", NodeKind::Folder);
@@ -76,6 +77,7 @@ fn a_name_that_must_be_free_is_looked_up_once() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_deleted_folder_is_read_once_for_all_names_of_a_file() {
     const FOLDERS: usize = 500;
     const NAMES: usize = 1000;

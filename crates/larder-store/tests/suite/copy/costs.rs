@@ -6,7 +6,7 @@ use crate::log::fixture::{noise, put, set};
 use larder_store::ChunkStore;
 use larder_store::log::{LogSettings, LogStore};
 use larder_testkit::objects::Counts;
-use larder_testkit::{Random, number};
+use larder_testkit::{Random, scaled};
 use std::sync::Arc;
 
 const MINUTE: i64 = 60 * SECOND;
@@ -82,7 +82,7 @@ fn constant_small_changes_cost_one_request_for_each_lag() {
 
 #[test]
 fn a_gigabyte_takes_few_requests_and_a_chunk_one() {
-    let mib = number("LARDER_COPY_MIB", 33);
+    let mib = scaled(33).min(1024);
     let (machine, store) = server(MINUTE, (mib - 1).min(256));
     let before = machine.objects.counts();
     let mut ids = Vec::new();

@@ -7,7 +7,7 @@ use larder_store::log::copy::{CopyParts, CopySettings, LogCopy, Restore, restore
 use larder_store::log::{GcStats, LogParts, LogSettings, LogStore, Mark};
 use larder_store::{CatalogChange, ChunkStore};
 use larder_testkit::objects::MemoryObjects;
-use larder_testkit::{Random, number};
+use larder_testkit::{Random, scaled};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub type Files = BTreeMap<u64, u64>;
 
 /// Returns `usual`, or a multiple of it in a long run.
 pub fn rounds(usual: u64) -> u64 {
-    usual * number("LARDER_COPY_ROUNDS", 1)
+    scaled(usual)
 }
 
 /// A data directory, and its way to the object store.

@@ -5,7 +5,7 @@
 //! The promise: the last owner reads every object that it refers to, and so does a restore that begins at any
 //! time. The controls are faults that other programs had, and the model must find each of them.
 
-use larder_testkit::{Random, number};
+use larder_testkit::{Random, scaled};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// How often each owner replaces its object by a new one, and deletes the old one.
@@ -264,14 +264,14 @@ fn explore(owners: usize, fault: Option<Fault>) -> Result<usize, String> {
 
 #[test]
 fn in_every_order_the_last_owner_has_its_objects() {
-    let owners = number("LARDER_MODEL_OWNERS", 2) as usize;
+    let owners = scaled(2).min(3) as usize;
     println!("{} worlds", explore(owners, None).expect("no promise is broken"));
 }
 
 #[test]
 fn four_owners_in_random_orders_lose_no_object() {
     let mut random = Random::seeded();
-    for _ in 0..500 * number("LARDER_COPY_ROUNDS", 1) {
+    for _ in 0..scaled(500) {
         let mut world = World::new(4);
         for _ in 0..40 {
             let who = random.below(4) as usize;

@@ -225,6 +225,7 @@ fn the_segments_stay_near_their_limit_on_the_disk() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn a_drive_grows_beyond_its_disk() {
     let Some(disk) = Small::mount() else { return };
     let mut machine = Machine::new();
@@ -250,6 +251,7 @@ fn a_drive_grows_beyond_its_disk() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn a_disk_that_another_program_has_filled_gets_room() {
     let Some(disk) = Small::mount() else { return };
     let mut machine = Machine::new();

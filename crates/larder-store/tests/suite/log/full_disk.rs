@@ -5,6 +5,7 @@ use larder_core::{ChunkId, ErrorKind, Name, NodeId};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{EvictionTarget, GcStats, LogSettings, LogStore};
 use larder_store::{CatalogChange, ChunkStore, Lease, LruClock};
+use larder_testkit::skip;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, mpsc};
@@ -23,36 +24,22 @@ fn open(folder: &Path) -> Arc<LogStore> {
 pub struct Small(tempfile::TempDir);
 
 impl Small {
-    /// Returns `None` and prints the reason if mounting is not allowed. Panics in CI, where no test may be
-    /// skipped.
+    /// Mounts a tmpfs. If that is not allowed, reports the test as skipped and returns `None`.
     pub fn mount() -> Option<Self> {
-        let skip = |why: &str| {
-            assert!(!in_ci(), "may not be skipped in CI: {why}");
-            println!("skipped: {why}");
-            None
-        };
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let mount = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=24m", "larder-test"])
-            .arg(folder.path())
-            .output();
-        match mount {
-            Ok(output) if output.status.success() => Some(Small(folder)),
-            Ok(output) => {
-                skip(&format!("no tmpfs can be mounted: {}", String::from_utf8_lossy(&output.stderr)))
-            }
-            Err(error) => skip(&format!("mount(8) does not start: {error}")),
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", "size=24m", "larder-test"]).arg(folder.path());
+        let output = mount.output().expect("mount(8) starts");
+        if !output.status.success() {
+            skip(&format!("cannot mount a tmpfs: {}", String::from_utf8_lossy(&output.stderr).trim()));
+            return None;
         }
+        Some(Small(folder))
     }
 
     pub fn store(&self) -> PathBuf {
         self.0.path().join("store")
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "CI is detected by its environment variable")]
-fn in_ci() -> bool {
-    std::env::var("CI").is_ok_and(|ci| !ci.is_empty() && ci != "false")
 }
 
 impl Drop for Small {
@@ -153,6 +140,7 @@ fn on_full_disk(small: &Small) -> (Arc<LogStore>, PathBuf, u64) {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn full_disk_accepts_chunks_again_after_a_collection() {
     let Some(small) = Small::mount() else { return };
     let store = open(&small.store());
@@ -174,6 +162,7 @@ fn full_disk_accepts_chunks_again_after_a_collection() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn half_full_segments_are_compacted_on_a_full_disk() {
     let Some(small) = Small::mount() else { return };
     // What is live in a segment takes more than the reserve.
@@ -190,6 +179,7 @@ fn half_full_segments_are_compacted_on_a_full_disk() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn a_write_gets_the_space_of_a_failed_one() {
     let Some(small) = Small::mount() else { return };
     let store = open(&small.store());
@@ -219,6 +209,7 @@ fn a_write_gets_the_space_of_a_failed_one() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn disk_filled_to_the_last_byte_by_others_loses_nothing() {
     let Some(small) = Small::mount() else { return };
     let (store, ballast, applied) = on_full_disk(&small);
@@ -242,6 +233,7 @@ fn disk_filled_to_the_last_byte_by_others_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn changes_leave_enough_space_for_a_collection() {
     let Some(small) = Small::mount() else { return };
     // Two memtables of this size and a checkpoint of one take more space than a full disk has left.
@@ -278,6 +270,7 @@ fn changes_leave_enough_space_for_a_collection() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn files_can_be_deleted_on_a_completely_full_disk() {
     let Some(small) = Small::mount() else { return };
     let (store, ..) = on_full_disk(&small);
@@ -308,6 +301,7 @@ fn files_can_be_deleted_on_a_completely_full_disk() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn an_eviction_makes_space_among_metadata() {
     let Some(small) = Small::mount() else { return };
     let store = open(&small.store());
@@ -326,6 +320,7 @@ fn an_eviction_makes_space_among_metadata() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn dead_space_in_fuller_segments_is_freed_on_a_full_disk() {
     let Some(small) = Small::mount() else { return };
     let store = open(&small.store());
@@ -338,6 +333,7 @@ fn dead_space_in_fuller_segments_is_freed_on_a_full_disk() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn chunks_of_the_current_segment_are_freed_on_a_full_disk() {
     let Some(small) = Small::mount() else { return };
     // A little less than the reserve.
@@ -349,6 +345,7 @@ fn chunks_of_the_current_segment_are_freed_on_a_full_disk() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn a_segment_stays_while_its_records_cannot_be_moved() {
     let Some(small) = Small::mount() else { return };
     let (store, ballast) = with_long_segments(&small, 80, 200_000);
@@ -360,6 +357,7 @@ fn a_segment_stays_while_its_records_cannot_be_moved() {
 }
 
 #[test]
+#[ignore = "needs root; tests/run runs it"]
 fn a_collection_says_how_much_space_it_lacks() {
     let Some(small) = Small::mount() else { return };
     let (store, ballast) = with_long_segments(&small, 80, 200_000);

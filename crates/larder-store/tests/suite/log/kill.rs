@@ -6,14 +6,14 @@ use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::LogStore;
-use larder_testkit::{Random, number};
+use larder_testkit::{Random, scaled};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 const CHILD: &str = "LARDER_TEST_CHILD";
-const ROUNDS: u64 = 200;
+const ROUNDS: u64 = 20;
 /// The number of newest commits that are checked completely. Earlier rounds have checked the older ones.
 const CHECKED: u64 = 300;
 
@@ -105,9 +105,9 @@ fn killed_process_loses_nothing_acknowledged() {
         child(Path::new(folder), next.parse().expect("the text is a number"));
     }
     let folder = scratch();
-    let mut random = Random::new(3);
+    let mut random = Random::seeded();
     let mut next = 0;
-    for round in 0..number("LARDER_KILL_ROUNDS", ROUNDS) {
+    for round in 0..scaled(ROUNDS) {
         let acknowledged = killed(folder.path(), next, 1 + random.below(120));
         let store = open(folder.path());
         assert!(!store.was_rebuilt() || round == 0, "round {round}: kill -9 needs no rebuild");

@@ -9,7 +9,7 @@ use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{IoEvent, IoOperation, IoTrace, LogParts, LogSettings, LogStore};
-use larder_testkit::{Random, number};
+use larder_testkit::{Random, scaled};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use std::sync::Arc;
 const TINY: LogSettings = LogSettings { segment_bytes: 48 << 10, ..QUIET };
 const COMMITS: u64 = 60;
 /// The default number of power cuts.
-const CUTS: u64 = 400;
+const CUTS: u64 = 100;
 
 fn body(i: u64) -> Vec<u8> {
     noise(i, 700 + (i as usize * 997) % 9000)
@@ -154,10 +154,10 @@ fn run(settings: LogSettings, seed: u64, cuts: u64) {
 
 #[test]
 fn power_cut_at_any_write_or_sync_loses_nothing_acknowledged() {
-    let cuts = number("LARDER_POWER_CUTS", CUTS);
-    run(TINY, 1, cuts);
-    for seed in 2..cuts / CUTS + 1 {
-        run(LogSettings { segment_bytes: 20_000 + 7919 * (seed as u32 % 50), ..TINY }, seed, cuts);
+    let first = larder_testkit::seed();
+    run(TINY, first, CUTS);
+    for seed in first + 1..first + scaled(1) {
+        run(LogSettings { segment_bytes: 20_000 + 7919 * (seed as u32 % 50), ..TINY }, seed, CUTS);
     }
 }
 

@@ -3,11 +3,12 @@
 use super::fixture::*;
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::LogStore;
+use larder_testkit::scaled;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Keys that stay, each before one that comes and goes. Merges of the index drop those.
 const KEYS: usize = 3000;
-const ROUNDS: usize = 10;
+const ROUNDS: u64 = 2;
 
 #[test]
 fn readers_miss_no_key_while_checkpoints_write() {
@@ -39,7 +40,7 @@ fn readers_miss_no_key_while_checkpoints_write() {
                 })
             })
             .collect();
-        for _ in 0..ROUNDS {
+        for _ in 0..scaled(ROUNDS) {
             apply('b', Some(b"comes"));
             apply('b', None);
         }

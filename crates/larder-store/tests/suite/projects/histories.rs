@@ -7,7 +7,8 @@ use larder_core::{ChunkId, Name, ProjectNumber};
 use larder_store::catalog::Unlink;
 use larder_store::log::{LogSettings, LogStore};
 use larder_store::{Op, ProjectStore};
-use larder_testkit::{Random, number};
+use larder_testkit::property_config;
+use larder_testkit::{Random, scaled};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -191,6 +192,8 @@ fn run(steps: Vec<Step>) {
 }
 
 proptest! {
+    #![proptest_config(property_config(24))]
+
     #[test]
     fn each_chunk_of_its_files_is_known_to_a_project(steps in prop::collection::vec(step(), 1..40)) {
         run(steps);
@@ -223,7 +226,7 @@ fn concurrent_projects_lose_no_chunk_in_collections() {
             let is_over = is_over.clone();
             scope.spawn(move || write_until(server, (project, number as u8), &is_over));
         }
-        for _ in 0..number("LARDER_COLLECTION_ROUNDS", ROUNDS) {
+        for _ in 0..scaled(ROUNDS) {
             PROJECTS.into_iter().for_each(|project| server.purge(project));
             server.collect();
         }

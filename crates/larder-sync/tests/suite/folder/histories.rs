@@ -2,15 +2,13 @@
 //! change what is being synchronised, and others rename folders at the server. In the end both folders are
 //! equal. Whatever no user has removed, and whatever was synchronised at some time, is in a folder, in its
 //! trash, or in the history of the server.
-//!
-//! `LARDER_SYNC_HISTORIES` sets the number of histories.
 
 use super::{Device, REMOTE, name, server, top};
 use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId};
 use larder_store::catalog::CatalogHistory;
 use larder_store::{Catalog, Op};
 use larder_sync::folder::TRASH;
-use larder_testkit::{Random, Request, Server, number};
+use larder_testkit::{Random, Request, Server, scaled};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -197,7 +195,7 @@ fn sync_with_faults(server: &Server, user: &Arc<Mutex<User>>, device: &Device) {
 fn nothing_is_lost_while_both_sides_fail() {
     let random = Random::seeded();
     let user = Arc::new(Mutex::new(User { random, wanted: BTreeSet::new() }));
-    for _ in 0..number("LARDER_SYNC_HISTORIES", 2) {
+    for _ in 0..scaled(2) {
         user.lock().wanted.clear();
         // What a run has synchronised. Users may have replaced or deleted it since.
         let mut synced = BTreeSet::new();

@@ -3,7 +3,7 @@
 
 use super::{Device, devices};
 use larder_core::Error;
-use larder_testkit::{Random, Request, Server, number};
+use larder_testkit::{Random, Request, Server, scaled};
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -104,7 +104,7 @@ fn contents(device: &Device) -> BTreeMap<String, String> {
 #[test]
 fn interrupted_runs_are_not_taken_for_changes_of_others() {
     let mut user = User { random: Random::seeded(), wanted: BTreeMap::new() };
-    for _ in 0..number("LARDER_SYNC_HISTORIES", 4) {
+    for _ in 0..scaled(2) {
         user.wanted.clear();
         user.wanted.insert("a/first".to_owned(), "a/first".to_owned());
         let (server, devices) = devices(["a/first"]);

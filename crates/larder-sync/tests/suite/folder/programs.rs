@@ -2,11 +2,10 @@
 //! and move them, and make snapshots of folders. Nothing fails, and nothing changes during a run. In the end,
 //! both folders have the same contents, permissions and times.
 //!
-//! `LARDER_SYNC_SHORT_HISTORIES` sets the number of histories. One that fails is shown without the steps that
-//! have no part in it.
+//! A history that fails is printed without its irrelevant steps.
 
 use super::{Device, server};
-use larder_testkit::{Random, number};
+use larder_testkit::{Random, scaled};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File, Permissions};
 use std::io::{Result, Write};
@@ -217,7 +216,7 @@ fn check(histories: &[Vec<Step>]) {
 #[test]
 fn folders_become_equal_whatever_programs_do_with_files() {
     let mut random = Random::seeded();
-    let count = number("LARDER_SYNC_SHORT_HISTORIES", 200);
+    let count = scaled(32);
     let histories: Vec<Vec<Step>> = (0..count).map(|_| history(&mut random)).collect();
     std::thread::scope(|scope| {
         for part in histories.chunks(histories.len().div_ceil(THREADS).max(1)) {

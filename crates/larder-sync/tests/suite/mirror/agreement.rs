@@ -7,6 +7,7 @@ use larder_store::catalog::{Attrs, CatalogHistory, Replace, Unlink};
 use larder_store::{Catalog, Op};
 use larder_sync::ConflictPolicy;
 use larder_testkit::Server;
+use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -133,10 +134,7 @@ pub fn act(device: &Device, step: &Step, content: u8) -> Result<()> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 8 * ProptestConfig::default().cases,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(property_config(128))]
     #[test]
     fn devices_converge_and_lose_nothing(
         policies in (policy(), policy()),

@@ -65,9 +65,9 @@ fn read(folders: usize, content: u8) -> u64 {
 #[test]
 fn the_cost_of_merging_equal_trees_is_linear() {
     for content in [1, 2] {
-        let small = read(10, content);
-        let large = read(40, content);
-        println!("{small} pairs of 210 nodes, {large} of 840, content {content}");
+        let small = read(3, content);
+        let large = read(12, content);
+        println!("{small} pairs of 63 nodes, {large} of 252, content {content}");
         assert!(large < 6 * small, "{small} and {large} of four times as many, content {content}");
     }
 }

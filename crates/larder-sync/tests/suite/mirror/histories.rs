@@ -5,6 +5,7 @@ use larder_core::{NodeKind, NodeWithXattrs};
 use larder_store::catalog::{Attrs, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
+use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -127,6 +128,8 @@ fn replace_stale_versions(here: &mut Tree, there: &Tree) {
 }
 
 proptest! {
+    #![proptest_config(property_config(128))]
+
     #[test]
     fn mirror_equals_its_server_after_following(steps in proptest::collection::vec(step(), 1..60)) {
         let [here, there] = trees_after(steps);

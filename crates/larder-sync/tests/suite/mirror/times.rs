@@ -10,6 +10,7 @@ use larder_store::catalog::{AHEAD_MAX_NS, Attrs, CatalogFeed, CatalogHistory, Ne
 use larder_store::{Catalog, Commit, Durability, Op};
 use larder_sync::{ResolveOptions, RetryStage};
 use larder_testkit::Server;
+use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -303,6 +304,8 @@ fn times_of_unchanged_nodes_are_ignored() {
 }
 
 proptest! {
+    #![proptest_config(property_config(64))]
+
     #[test]
     fn changes_of_one_device_keep_their_times(
         offset in prop_oneof![Just(-HOUR_NS), Just(1), Just(HOUR_NS), Just(48 * HOUR_NS)],

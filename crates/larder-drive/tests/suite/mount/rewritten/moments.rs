@@ -18,7 +18,7 @@ const TRANSACTIONS: u64 = 60;
 /// The times after which a device sends what is due.
 const PAUSES_MS: [u64; 5] = [0, 20, 200, 3000, 20_000];
 /// More files than one request brings.
-const MANY: u64 = 700;
+const MANY: u64 = 280;
 
 /// The names of a folder, with the contents.
 type State = BTreeMap<String, Vec<Extent>>;
@@ -239,6 +239,7 @@ fn a_catalogue_does_not_overtake_photos_in_a_busy_folder() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn an_index_comes_after_many_files_and_before_removals() {
     let device = Device::new();
     let program = Program { random: None, ..Program::new(&device, "folder") };
@@ -264,11 +265,12 @@ fn an_index_comes_after_many_files_and_before_removals() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn many_changed_files_are_sent_as_they_were_at_one_moment() {
     let device = Device::new();
     let program = Program { random: None, ..Program::new(&device, "folder") };
     let write_all = |byte: &[u8]| {
-        (0..MANY / 2).for_each(|number| program.write(&number.to_string(), byte, false));
+        (0..MANY).for_each(|number| program.write(&number.to_string(), byte, false));
         program.write("index", b"1", true);
     };
     program.write("old", b"1", false);
@@ -292,11 +294,12 @@ fn many_changed_files_are_sent_as_they_were_at_one_moment() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn changes_during_an_upload_do_not_wait_for_an_unmount() {
     let device = Device::new();
     let program = Program { random: None, ..Program::new(&device, "folder") };
     let write_all =
-        |byte: &[u8]| (0..MANY / 2).for_each(|number| program.write(&number.to_string(), byte, false));
+        |byte: &[u8]| (0..MANY).for_each(|number| program.write(&number.to_string(), byte, false));
     write_all(b"1");
     device.settle(&[]);
     write_all(b"2");
