@@ -5,7 +5,6 @@
 pub mod clock;
 pub mod disk;
 pub mod http;
-pub mod load;
 pub mod mapping;
 pub mod mount;
 pub mod namespace;
@@ -19,39 +18,15 @@ pub mod watchdog;
 pub mod websocket;
 pub mod world;
 
-pub use larder_testkit::number;
+#[allow(unused_imports, reason = "each test program uses a part of it")]
+pub use larder_testkit::{is_scaled_up, scaled, setting, skip};
 
 use std::cell::Cell;
-use std::fs::OpenOptions;
-use std::io::{self, Write};
+use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
-
-/// Reads a variable that configures the tests.
-#[expect(clippy::disallowed_methods, reason = "the environment configures the tests")]
-pub fn setting(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-/// Returns true in CI.
-pub fn is_ci() -> bool {
-    setting("CI").is_some_and(|ci| ci != "false")
-}
-
-/// Records that a test is skipped, and why. In CI, where no test may be skipped, it fails the test. The
-/// reasons go to the file that `LARDER_TEST_SKIPS` names, which `tests/run` prints at its end.
-pub fn skip(why: &str) {
-    assert!(!is_ci(), "may not be skipped in CI: {why}");
-    let test = std::thread::current().name().unwrap_or("a test").to_string();
-    println!("skipped: {why}");
-    if let Some(file) = setting("LARDER_TEST_SKIPS") {
-        let line = format!("{test}: {why}\n");
-        let said = OpenOptions::new().create(true).append(true).open(file);
-        said.and_then(|mut file| file.write_all(line.as_bytes())).expect("the list of what was skipped");
-    }
-}
 
 /// Returns why the machine lacks one of `programs` or the ability to mount, or `None` if it has all.
 pub fn lacking(mount: bool, programs: &[&str]) -> Option<String> {
@@ -61,16 +36,6 @@ pub fn lacking(mount: bool, programs: &[&str]) -> Option<String> {
     let missing = programs.iter().find(|program| found(program).is_none())?;
     Some(format!("{missing} is not installed"))
 }
-
-/// What only a copy of the whole toolchain has: nine tenths of its 52,000 files, and half of its 1.4 GB.
-const LEFT_OUT: [&str; 6] = [
-    "--exclude=/lib/libLLVM*",
-    "--exclude=/share/doc/rust/html/core",
-    "--exclude=/share/doc/rust/html/rust-by-example",
-    "--exclude=/share/doc/rust/html/search.index",
-    "--exclude=/share/doc/rust/html/src",
-    "--exclude=/share/doc/rust/html/std",
-];
 
 /// What a small copy of the toolchain has: its smaller libraries, and one of its manuals.
 const PART: [&str; 11] = [
@@ -87,26 +52,10 @@ const PART: [&str; 11] = [
     "--exclude=*",
 ];
 
-/// Returns true if the tests use all of the Rust toolchain, and larger files with it.
-pub fn is_whole_toolchain() -> bool {
-    setting("LARDER_WHOLE_TOOLCHAIN").is_some()
-}
-
-/// Copies the Rust toolchain that runs this test to `target`, as an example of real data: some 4,000 files
-/// with 600 MB, or all with `LARDER_WHOLE_TOOLCHAIN`.
+/// Copies the Rust toolchain to `target`, as an example of real data: about 400 files with 57 MB, or all
+/// 52,000 files with 1.4 GB when scaled up.
 pub fn copy_toolchain(target: &Path) {
-    copy_sysroot(target, &LEFT_OUT);
-}
-
-/// Does the same for tests that copy each file several times: some 400 files with 57 MB, or all with
-/// `LARDER_WHOLE_TOOLCHAIN`.
-pub fn copy_part_of_toolchain(target: &Path) {
-    copy_sysroot(target, &PART);
-}
-
-/// Copies the files that the `filters` of rsync choose, or all.
-fn copy_sysroot(target: &Path, filters: &[&str]) {
-    let filters = if is_whole_toolchain() { &filters[..0] } else { filters };
+    let filters = if is_scaled_up() { &[][..] } else { &PART[..] };
     let source = process::ok("rustc", &["--print", "sysroot"], 60).stdout;
     let source = format!("{}/", source.trim());
     let target = target.display().to_string();

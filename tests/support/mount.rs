@@ -3,9 +3,9 @@
 use larder_core::{DrivePath, Name, Node, NodeId};
 use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, WriteTarget};
 use larder_fuse::{FuseMount, FuseOptions};
-use larder_store::KvCatalog;
 use larder_store::log::{self, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv};
+use larder_store::{Durability, KvCatalog, Op};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -114,6 +114,15 @@ impl TestMount {
             self.settle();
         }
         changed
+    }
+
+    /// Commits operations directly to the drive, which is much faster than a system call for each.
+    pub fn commit(&self, ops: &[Op]) {
+        for batch in ops.chunks(1000) {
+            let committed = self.drive.commit(&dav(), Vec::new(), batch.to_vec(), Durability::Process);
+            committed.expect("the change is committed");
+        }
+        self.settle();
     }
 
     /// Returns the content of a file as other doors see it.

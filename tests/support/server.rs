@@ -3,23 +3,29 @@
 use super::http::Client;
 use super::namespace::Namespace;
 use super::process::{self, Finished, reaped, signal};
+use super::setting;
 use super::watchdog::Watchdog;
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-/// Path of the program under test.
-pub const LARDER: &str = env!("CARGO_BIN_EXE_larder");
 /// Password of `admin` in tests.
 pub const PASSWORD: &str = "correct horse battery staple";
 /// Maximum time for a server to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 /// Maximum time for a server to stop.
 const STOPPED_WITHIN: Duration = Duration::from_secs(120);
+
+/// Returns the path of the binary under test: `LARDER_TEST_BINARY`, or else the one from the same build.
+pub fn binary() -> &'static str {
+    static PATH: OnceLock<String> = OnceLock::new();
+    PATH.get_or_init(|| setting("LARDER_TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_larder").into()))
+}
 
 /// A program whose output lines are read while it runs. Dropping it kills the program.
 pub struct LineProcess {
@@ -174,7 +180,7 @@ impl Place {
     /// file, and a file that is open for writing cannot be executed.
     pub fn program(&self) -> PathBuf {
         let program = self.path("larder");
-        process::ok("cp", &[LARDER, program.to_str().expect("a temporary folder has a plain name")], 60);
+        process::ok("cp", &[binary(), program.to_str().expect("a temporary folder has a plain name")], 60);
         program
     }
 
@@ -185,14 +191,12 @@ impl Place {
 
     /// Returns the command `larder …` for this place's data directory.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(binary());
         command.args(arguments).arg("--data").arg(self.data());
         command.env("HOME", self.path("home")).env("LARDER_ADMIN_PASSWORD", PASSWORD);
         if self.configuration().exists() {
             command.env("LARDER_CONFIG", self.configuration());
         }
-        // All devices of tests are in one network, and most tests count on what comes from the server.
-        command.env("LARDER_PEERS", "false");
         command.envs(self.variables.iter().copied());
         for variable in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "NOTIFY_SOCKET"] {
             command.env_remove(variable);

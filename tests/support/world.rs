@@ -2,7 +2,7 @@
 
 use super::proxy::Proxy;
 use super::server::{LineProcess, Place, Server};
-use super::{lacking, number, process, repeated, skip};
+use super::{lacking, process, repeated, scaled, skip};
 use larder_testkit::Random;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -25,7 +25,7 @@ const REMOVED: [i32; 4] = [libc::ENOENT, libc::ENOTDIR, libc::EISDIR, libc::ESTA
 
 /// Returns the time limit of a device's mount, in seconds.
 fn limit_s() -> u64 {
-    LIMIT_S * number("LARDER_ONE_DEVICE_ROUNDS", 1)
+    LIMIT_S * scaled(1)
 }
 
 /// A server, and the proxy in front of it.

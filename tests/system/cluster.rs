@@ -2,9 +2,8 @@
 //! work, while the owner, the database and the bucket are killed, paused and cut off in turn. No acknowledged
 //! write may be lost, no answer may be outdated, and no writer may get a conflict with itself.
 //!
-//! `LARDER_CLUSTER_SECONDS` is the time in which faults begin. `LARDER_CLUSTER_FAULTS` chooses those whose
-//! names contain one of its words, such as `Owner,Replaced`. The same seed leads to the same faults, but not
-//! to the same timing. On a busy machine, an owner may lose its lease at any time: so times are only printed.
+//! The same seed leads to the same faults, but not to the same timing. On a busy machine, an owner may lose
+//! its lease at any time, so durations are printed but not asserted.
 
 #![cfg(target_os = "linux")]
 
@@ -19,9 +18,9 @@ mod world;
 
 use crate::support::proxy::Proxy;
 use crate::support::server::Place;
-use crate::support::{lacking, number, setting, skip};
+use crate::support::{lacking, scaled, skip};
 use archive::Archive;
-use faults::{FAULTS, Fault};
+use faults::{EngineFault, FAULTS, Fault, OwnerFault};
 use folders::Folder;
 use larder_testkit::{Random, postgres};
 use registers::Registers;
@@ -31,8 +30,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use world::World;
 
-/// The default of `LARDER_CLUSTER_SECONDS`. With the start and the checks, the job takes ten minutes.
-const SECONDS: u64 = 540;
+/// The faults that every run starts with, one for each part of the cluster. A scaled-up run continues with
+/// random ones.
+const FIRST_FAULTS: [Fault; 3] = [
+    Fault::Engine(EngineFault::DatabaseReplaced),
+    Fault::Engine(EngineFault::BucketKilled),
+    Fault::Owner(OwnerFault::LostBeforeSending),
+];
+/// Time limit for one fault and the recovery from it, in seconds.
+const FAULT_S: u64 = 120;
 /// Time limit of the start and the checks together, in seconds.
 const CALM_S: u64 = 900;
 /// How long an engine fails: less than a lease, more than that, and more than an owner waits for a database.
@@ -53,7 +59,7 @@ struct Job<'a> {
 
 impl Job<'_> {
     /// Runs all clients while faults are injected.
-    fn storm(&self, world: &mut World, folders: &mut [Folder], random: &mut Random, seconds: u64) {
+    fn storm(&self, world: &mut World, folders: &mut [Folder], random: &mut Random, faults: u64) {
         let Job { run, address, registers, archive } = self;
         let [one, two] = world.machines.each_ref().map(|machine| (machine.name, machine.address));
         std::thread::scope(|scope| {
@@ -67,23 +73,20 @@ impl Job<'_> {
             }
             let own = Random::new(random.next());
             scope.spawn(move || run.until_end_of(|| archive.work(own)));
-            run.until_end_of(|| self.inject_faults(world, random, seconds));
+            run.until_end_of(|| self.inject_faults(world, random, faults));
         });
     }
 
     /// Injects one fault after the other. None is repeated before all have happened.
-    fn inject_faults(&self, world: &mut World, random: &mut Random, seconds: u64) {
-        let words = setting("LARDER_CLUSTER_FAULTS").unwrap_or_default();
-        let mut chosen = FAULTS.to_vec();
-        chosen.retain(|fault| words.split(',').any(|word| format!("{fault:?}").contains(word)));
-        let mut left = Vec::new();
+    fn inject_faults(&self, world: &mut World, random: &mut Random, faults: u64) {
+        let mut left = FIRST_FAULTS.to_vec();
         let mut counted = [0; EXERCISED.len()];
-        let started = Instant::now();
-        while started.elapsed().as_secs() < seconds
-            && self.run.goes_on_after(PEACE_MS + random.below(PEACE_MS))
-        {
+        for _ in 0..faults {
+            if !self.run.goes_on_after(PEACE_MS + random.below(PEACE_MS)) {
+                break;
+            }
             if left.is_empty() {
-                left.clone_from(&chosen);
+                left = FAULTS.to_vec();
             }
             let fault = left.swap_remove(random.below(left.len() as u64) as usize);
             let unfinished = self.archive.begin();
@@ -155,17 +158,17 @@ fn explained<T>(state: &mut T, places: fn(&T) -> Vec<(&str, &Place)>, work: impl
 }
 
 fn work_and_check(world: &mut World, address: SocketAddr, random: &mut Random) {
-    let seconds = number("LARDER_CLUSTER_SECONDS", SECONDS);
+    let faults = scaled(FIRST_FAULTS.len() as u64);
     world.owner();
     let run = Run::new();
     let job =
         Job { run: &run, address, registers: Registers::new(&run), archive: Archive::new(&run, address) };
-    let mut folders = Folder::all(address, seconds + CALM_S);
+    let mut folders = Folder::all(address, faults * FAULT_S + CALM_S);
     explained(
         &mut folders,
         |folders| folders.iter().map(|folder| (folder.name, &folder.place)).collect(),
         |folders| {
-            job.storm(world, folders, random, seconds);
+            job.storm(world, folders, random, faults);
             folders.iter().for_each(Folder::drain);
             job.archive.check_events();
             job.check("the drive", address, folders);

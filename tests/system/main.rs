@@ -1,4 +1,4 @@
-//! Runs the finished program as users, clients and attackers do.
+//! The system tests, which use the `larder` binary as users, clients and attackers do. `tests/run` runs them.
 
 mod cli;
 mod cluster;

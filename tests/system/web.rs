@@ -1,6 +1,7 @@
 //! Uses the web app in Chromium. The flows are in `crates/larder-web/ui/tests/`, one file for each subject;
 //! each starts a server of its own.
 
+use crate::support::server::binary;
 use crate::support::{lacking, process, skip};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -44,7 +45,7 @@ fn check(subject: &str) {
     }
     let mut command = in_own_network("node").unwrap_or_else(|| Command::new("node"));
     command.current_dir(ui()).args(["--test", &format!("tests/{subject}.test.mjs")]);
-    process::run(command.env("LARDER_BIN", env!("CARGO_BIN_EXE_larder")), LIMIT_S).ok();
+    process::run(command.env("LARDER_BIN", binary()), LIMIT_S).ok();
 }
 
 #[test]

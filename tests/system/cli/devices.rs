@@ -1,11 +1,11 @@
 //! Tests `device`, and the device protocol over a real socket.
 
 use crate::support::http::{Client, JSON};
-use crate::support::load::assert_within;
 use crate::support::process;
 use crate::support::server::{LineProcess, PASSWORD, Place, Server};
 use crate::support::websocket::WebSocket;
 use crate::support::world::publish;
+use larder_testkit::load::assert_within;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -1,7 +1,7 @@
 //! Tests `up`, `mount` and `umount`, and commands whose PATH is a file in a mount.
 
 use crate::support::http::Client;
-use crate::support::server::{LARDER, LineProcess, PASSWORD, Place};
+use crate::support::server::{LineProcess, PASSWORD, Place, binary};
 use crate::support::watchdog::Watchdog;
 use crate::support::{is_root, lacking, process, skip};
 use std::os::unix::fs::PermissionsExt;
@@ -30,7 +30,7 @@ fn paths_in_a_mount_are_found_and_mounts_come_and_go() {
 
     // A relative path in a mount, without --data: the drive follows from the mount.
     std::fs::remove_file(&file).expect("the file is removed");
-    let mut command = Command::new(crate::support::server::LARDER);
+    let mut command = Command::new(crate::support::server::binary());
     process::run(command.args(["restore", "note.txt"]).current_dir(&mount), 60).ok();
     assert_eq!(read(), "first");
 
@@ -123,7 +123,7 @@ fn up_serves_without_fuse_and_names_the_remedy() {
         "mount -t tmpfs none /dev && exec \"$@\"",
         "sh",
     ];
-    let said = up_without_a_mount(&place, &no_device, Path::new(LARDER), &point);
+    let said = up_without_a_mount(&place, &no_device, Path::new(binary()), &point);
     assert!(said.contains("/dev/fuse") && said.contains("modprobe fuse"), "{said}");
 
     // A user who is not allowed to mount, in a place that this user can access.
@@ -149,7 +149,7 @@ fn up_serves_without_a_mount_if_files_are_in_the_way() {
     let point = place.path("point");
     std::fs::create_dir(&point).expect("the mount point is created");
     std::fs::write(point.join("stray.txt"), "precious").expect("the file is written");
-    let said = up_without_a_mount(&place, &["env"], Path::new(LARDER), &point);
+    let said = up_without_a_mount(&place, &["env"], Path::new(binary()), &point);
     assert!(
         ["stray.txt", "move its content elsewhere", "-o nonempty"].iter().all(|word| said.contains(word)),
         "{said}"

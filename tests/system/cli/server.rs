@@ -1,7 +1,7 @@
 //! Tests what a server does besides serving files: start, status, shutdown, and the refusal of messages with
 //! an ambiguous length.
 
-use crate::support::server::{LARDER, LineProcess, Place};
+use crate::support::server::{LineProcess, Place, binary};
 use crate::support::{http, lacking, process, skip, within};
 use larder_core::ChunkId;
 use larder_store::ChunkStore;
@@ -80,11 +80,11 @@ fn a_path_outside_of_all_mounts_is_explained() {
     let silent = place.run(&["admin", "events", "/nothing"], 60);
     assert!(silent.code() == 1 && silent.stderr.contains("/nothing does not exist"), "{silent}");
     // On a device, which has no drive of its own.
-    let mut command = std::process::Command::new(LARDER);
+    let mut command = std::process::Command::new(binary());
     command.args(["status", "nofile"]).env("HOME", place.path("nobody")).env_remove("XDG_DATA_HOME");
     let mistyped = process::run(&mut command, 60);
     assert!(mistyped.stderr.contains("nofile is not in a Larder mount"), "{mistyped}");
-    let mut command = std::process::Command::new(LARDER);
+    let mut command = std::process::Command::new(binary());
     let refused =
         process::run(command.args(["up", "--no-mount", "--listen", "127.0.0.1:0", "--data", &letter]), 60);
     assert!(refused.code() == 1 && refused.stderr.contains("letter is not a folder"), "{refused}");
@@ -133,7 +133,7 @@ fn the_start_names_a_command_that_reaches_the_drive() {
     let config = place.path("own.toml");
     let data = place.data().display().to_string();
     std::fs::write(&config, format!("data = {data:?}\n")).expect("the file is written");
-    let mut command = std::process::Command::new(LARDER);
+    let mut command = std::process::Command::new(binary());
     command.arg("--config").arg(&config).args(["up", "--no-mount", "--listen", "127.0.0.1:0"]);
     let server = LineProcess::start(command.env("HOME", place.path("home")).env_remove("XDG_DATA_HOME"));
     let mut lines = vec![server.line(60)];
@@ -238,7 +238,7 @@ fn doctor_finds_a_directory_that_cannot_be_used() {
     let file = place.path("file");
     std::fs::write(&file, "in the way").expect("the file is written");
     let unusable = file.join("data").display().to_string();
-    let mut command = std::process::Command::new(LARDER);
+    let mut command = std::process::Command::new(binary());
     let wrong = process::run(command.args(["doctor", "--data", &unusable]), 60);
     assert_eq!(wrong.code(), 1, "{wrong}");
     let line = wrong

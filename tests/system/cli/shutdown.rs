@@ -1,10 +1,10 @@
 //! Tests a clean shutdown: requests are not cut off, no data is lost, and nothing is left to repair.
 
 use crate::support::http;
-use crate::support::load::in_time;
 use crate::support::process::signal;
 use crate::support::server::{Place, Server};
 use crate::support::{lacking, skip, soon};
+use larder_testkit::load::in_time;
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;

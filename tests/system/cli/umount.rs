@@ -1,11 +1,11 @@
 //! Tests the shutdown of a process that only mounts: what programs wrote is kept, and commands during the
 //! shutdown get an answer.
 
-use crate::support::load::in_time;
 use crate::support::process::{self, Running};
-use crate::support::server::{LARDER, LineProcess, Place};
+use crate::support::server::{LineProcess, Place, binary};
 use crate::support::watchdog::{Watchdog, is_mounted};
 use crate::support::{is_root, lacking, skip};
+use larder_testkit::load::in_time;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::IntoRawFd;
@@ -103,7 +103,7 @@ fn wrapped(outer: &mut Command, larder: Command) -> &mut Command {
             None => outer.env_remove(name),
         };
     }
-    outer.arg(LARDER).args(larder.get_args())
+    outer.arg(binary()).args(larder.get_args())
 }
 
 /// Returns why a process cannot have its own mount namespace, or `None` if it can.

@@ -2,7 +2,7 @@
 
 use super::run::{LIMIT, client, insist};
 use crate::support::process::signal;
-use crate::support::server::{LARDER, LineProcess, PASSWORD};
+use crate::support::server::{LineProcess, PASSWORD, binary};
 use crate::support::{found, free_port, lacking, setting, skip};
 use larder_testkit::bucket::Bucket;
 use larder_testkit::postgres;
@@ -23,7 +23,7 @@ fn the_example_with_two_servers_outlives_its_owner() {
     let port = std::iter::repeat_with(|| [(); PORTS as usize].map(|()| free_port()))
         .find_map(|ports| (ports[PORTS as usize - 1] == ports[0] + PORTS - 1).then_some(ports[0]))
         .expect("the search does not end");
-    let programs = Path::new(LARDER).parent().expect("the path has a parent");
+    let programs = Path::new(binary()).parent().expect("the path has a parent");
     let home = tempfile::tempdir().expect("the temporary folder is created");
     let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/two-servers.sh"));
     command.arg(port.to_string()).env("LARDER_ADMIN_PASSWORD", PASSWORD).env("HOME", home.path());

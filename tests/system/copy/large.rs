@@ -1,10 +1,9 @@
-//! Tests a drive that is many times as large as its disk. `LARDER_COPY_DISK_MIB` and `LARDER_COPY_TIMES` make
-//! both larger.
+//! Tests a drive that is many times as large as its disk.
 
 use super::{bucket_in_memory, copy, get, place, put, warnings};
 use crate::support::disk::SmallDisk;
 use crate::support::world::MIB;
-use crate::support::{is_root, lacking, number, skip};
+use crate::support::{is_root, lacking, scaled, skip};
 use larder_testkit::Random;
 use serde_json::json;
 
@@ -21,8 +20,8 @@ fn a_drive_ten_times_its_disk_is_used_and_maintained() {
     if !is_root() {
         return skip("only root can mount a small disk");
     }
-    let disk_mib = number("LARDER_COPY_DISK_MIB", 48);
-    let files = disk_mib * number("LARDER_COPY_TIMES", 10) / FILE_MIB;
+    let disk_mib = scaled(48).min(1024);
+    let files = disk_mib * 10 / FILE_MIB;
     let (bucket, _) = bucket_in_memory();
     let arguments = ["--copy", &bucket.url("home"), "--drive-size", "1TiB"];
     let home = place(&arguments).configured("history-days = 0\ncache-mib = 8").mounted(LIMIT_S);

@@ -3,10 +3,10 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::load::{assert_fastest_within, assert_within};
 use crate::support::rates::{MIB, Transfer, assert_keeps};
 use crate::support::remote::{World, errno, names};
 use crate::support::soon;
+use larder_testkit::load::{assert_fastest_within, assert_within};
 use rustix::io::Errno;
 use serde_json::Value;
 use std::cell::Cell;

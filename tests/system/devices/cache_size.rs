@@ -3,10 +3,10 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::load::is_busy;
 use crate::support::remote::{IMPATIENT, MIB, World, names};
 use crate::support::soon;
 use crate::support::world::push;
+use larder_testkit::load::is_busy;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;

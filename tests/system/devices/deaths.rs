@@ -1,8 +1,6 @@
 //! Kills a device with SIGKILL at random points, while programs use its mount, its changes are sent, and
 //! other users change files at the server. Acknowledged changes must survive, no read may return wrong bytes,
 //! and the server must receive everything in the end.
-//!
-//! `LARDER_DEATHS` sets the number of kills.
 
 #![cfg(target_os = "linux")]
 
@@ -91,7 +89,7 @@ fn verify(world: &World, workers: &mut [MountWorker], place: u64, when: &str) {
 
 #[test]
 fn a_killed_device_loses_no_write_and_reads_no_wrong_byte() {
-    let deaths = support::number("LARDER_DEATHS", DEATHS);
+    let deaths = support::scaled(DEATHS);
     let Some(world) = World::with(&CACHE) else { return };
     let mut random = Random::seeded();
     let mut workers: Vec<MountWorker> = (0..2)

@@ -102,7 +102,10 @@ fn nothing_moves_while_a_fetch_is_paused() {
 fn a_cancelled_fetch_is_completed_by_the_next_one() {
     let Some(world) = World::new() else { return };
     let (big, device) = half_way(&world, 64 * MIB);
-    assert_eq!(run_json(&world, &["admin", "cancel"], "big")["files"], 1);
+    assert_eq!(
+        world.device.json(&["admin", "cancel", &world.file("big").display().to_string()], 60)["files"],
+        1
+    );
     world.proxy.pause_at(None);
     let before = world.settled();
     assert_eq!(state(&world, "big"), "cancelled");

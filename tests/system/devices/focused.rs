@@ -7,7 +7,7 @@ use crate::support::remote::{MIB, World};
 use crate::support::server::{Place, Server};
 use crate::support::soon;
 use larder_core::hex;
-use larder_testkit::number;
+use larder_testkit::scaled;
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -24,8 +24,8 @@ struct Pair {
 
 impl Pair {
     fn new() -> Option<Self> {
-        let world = World::with(&["--peers", "true"])?;
-        let giver = Place::new().mounted(LIMIT_S * 3).with(&["--peers", "true"]);
+        let world = World::new()?;
+        let giver = Place::new().mounted(LIMIT_S * 3);
         giver.log_in(world.server().address());
         let mounts = [world.mount(), giver.mount_home(world.server().address()).expect("the giver mounts")];
         let pair = Self { world, giver, mounts };
@@ -247,7 +247,7 @@ fn a_read_does_not_wait_for_a_focused_sync() {
 #[test]
 fn the_last_percent_takes_three_round_trips() {
     let Some(pair) = Pair::new() else { return };
-    let mut body = pair.world.random_bytes(number("LARDER_FOCUS_MIB", 96) * MIB);
+    let mut body = pair.world.random_bytes(scaled(96).min(1024) * MIB);
     // From the peer: a server on this machine that was just measured would be the faster source later.
     pair.give(&[("disk", &body)]);
     assert!(soon(|| pair.world.read("disk").is_ok_and(|read| read == body)));

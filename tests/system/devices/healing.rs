@@ -10,7 +10,6 @@ use crate::support::soon;
 use std::fs;
 
 const LIMIT_S: u64 = 120;
-const PEERS: [&str; 2] = ["--peers", "true"];
 
 /// Returns true if the server sends this content.
 fn is_served(world: &World, path: &str, body: &[u8]) -> bool {
@@ -24,7 +23,7 @@ fn warnings(world: &World) -> String {
 
 #[test]
 fn a_device_heals_what_a_read_or_a_scrub_finds() {
-    let Some(mut world) = World::with(&PEERS) else { return };
+    let Some(mut world) = World::new() else { return };
     let names = ["read", "scrubbed", "nowhere"];
     let [read, scrubbed, nowhere] = names.map(|name| {
         let body = world.random_bytes(2 * MIB);
@@ -60,7 +59,7 @@ fn a_device_heals_what_a_read_or_a_scrub_finds() {
 
 #[test]
 fn a_published_file_outlasts_its_owner_in_a_cache() {
-    let Some(mut world) = World::with(&PEERS) else { return };
+    let Some(mut world) = World::new() else { return };
     let owner = Place::new();
     owner.log_in(world.server().address());
     let folder = owner.path("footage");

@@ -4,9 +4,9 @@
 #![cfg(target_os = "linux")]
 
 use crate::support;
-use crate::support::load::assert_within;
 use crate::support::process::{Finished, run};
 use crate::support::remote::{MIB, World};
+use larder_testkit::load::assert_within;
 use rustix::fs::getxattr;
 use serde_json::Value;
 use std::fs;

@@ -5,11 +5,11 @@
 
 use crate::support;
 use crate::support::disk::{LARGER_MIB, SmallDisk};
-use crate::support::load::assert_within;
 use crate::support::remote::{IMPATIENT, MIB, World, names};
 use crate::support::server::Server;
 use crate::support::soon;
 use crate::support::world::push;
+use larder_testkit::load::assert_within;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;

@@ -7,10 +7,10 @@
 mod replaced;
 pub mod toolchain;
 
-use crate::support::load::assert_within;
 use crate::support::process::signal;
 use crate::support::remote::{MIB, World, errno, names};
 use crate::support::soon;
+use larder_testkit::load::assert_within;
 use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::Read;

@@ -1,8 +1,6 @@
 //! Tests programs on one device that mounts a server's project, while no other client writes. The device must
 //! never conflict with itself, deleted files must not come back, and in the end the server must have the same
 //! files as the device.
-//!
-//! `LARDER_ONE_DEVICE_ROUNDS` sets the number of rounds.
 
 #![cfg(target_os = "linux")]
 
@@ -13,14 +11,14 @@ pub mod postgres;
 pub mod sqlite;
 
 use crate::support::world::{Device, World, described};
-use crate::support::{number, soon};
+use crate::support::{scaled, soon};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Returns how often each load runs.
 fn rounds() -> u64 {
-    number("LARDER_ONE_DEVICE_ROUNDS", 1)
+    scaled(1)
 }
 
 /// Returns every path below `top`, with a description of the file.

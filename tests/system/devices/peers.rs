@@ -19,8 +19,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The arguments of a mount that has peers.
-const PEERS: [&str; 2] = ["--peers", "true"];
 /// Time limit of a command, in seconds.
 const LIMIT_S: u64 = 60;
 
@@ -106,7 +104,7 @@ impl Listener {
 #[test]
 fn a_device_gives_only_what_was_sent_and_only_to_peers() {
     let Some(world) = World::new() else { return };
-    let [giver, reader] = [(); 2].map(|()| world.device_with(&PEERS));
+    let [giver, reader] = [(); 2].map(|()| world.device());
     let peer = Listener::known_to(&reader.place);
     let [public, secret, deleted] = [(); 3].map(|()| world.random_bytes(8000));
     order(&giver, &["limit", "--metered"]);
@@ -144,16 +142,16 @@ fn a_project_gives_no_chunks_of_another() {
     world.home.run(&["project", "add", "other", "--owner", "admin"], LIMIT_S).ok();
     let [ours, theirs] = [put(&world, "ours", 8000), world.random_bytes(8000)];
     world.server().client().ok("PUT", "/dav/other/theirs", &[], &theirs);
-    let giver = Place::new().mounted(300).with(&PEERS);
+    let giver = Place::new().mounted(300);
     giver.log_in(world.proxy.address());
     // One machine mounts both projects.
     let [dir, data] = ["all", "projects"].map(|name| giver.path(name));
-    let mut all = std::process::Command::new(crate::support::server::LARDER);
+    let mut all = std::process::Command::new(crate::support::server::binary());
     all.args(["mount", &format!("http://{}", world.proxy.address())]).arg(&dir).arg("--data").arg(data);
-    all.args(PEERS).env("HOME", giver.path("home")).env_remove("XDG_CONFIG_HOME").env_remove("NOTIFY_SOCKET");
+    all.env("HOME", giver.path("home")).env_remove("XDG_CONFIG_HOME").env_remove("NOTIFY_SOCKET");
     let mounts = process::start(&mut all);
     assert!(soon(|| fs::read(dir.join("other/theirs")).is_ok() && fs::read(dir.join("home/ours")).is_ok()));
-    let reader = world.device_with(&PEERS);
+    let reader = world.device();
     let peer = Listener::known_to(&reader.place);
     let gives = [soon(|| peer.mentions(&ours)) && peer.gives(&ours), peer.gives(&theirs)];
     let listed = fs::read_to_string(reader.place.path("data/peers.json")).expect("the list is stored");
@@ -167,10 +165,10 @@ fn a_project_gives_no_chunks_of_another() {
 fn a_peer_that_is_slow_or_dies_loses_its_parts() {
     let Some(world) = World::new() else { return };
     let [first, second] = ["first", "second"].map(|name| put(&world, name, 12 * MIB));
-    let mut giver = world.device_with(&PEERS);
+    let mut giver = world.device();
     assert!(giver.read("first") == first && giver.read("second") == second);
     order(&giver, &["limit", "--up", "64KiB/s"]);
-    let reader = world.device_with(&PEERS);
+    let reader = world.device();
     await_peers(&reader.place, 1);
     assert!(reader.read("first") == first);
     assert!(moved(&giver.place, "sent_bytes")[0] > 0, "the peer was not tried");
@@ -178,7 +176,7 @@ fn a_peer_that_is_slow_or_dies_loses_its_parts() {
 
     order(&giver, &["limit", "--up", "2MiB/s"]);
     world.home.run(&["limit", "--down", "64KiB/s"], LIMIT_S).ok();
-    let late = world.device_with(&PEERS);
+    let late = world.device();
     await_peers(&late.place, 2);
     fetch(&late, "second");
     assert!(soon(|| moved(&late.place, "received_bytes").iter().sum::<usize>() > MIB));
@@ -195,11 +193,11 @@ fn revoke(is_giver: bool) {
     let add = ["user", "add", "guest", "--role", "viewer", "--password-stdin"];
     process::start(&mut world.home.command(&add)).feed(b"of the guest").finish(LIMIT_S).ok();
     let line = Proxy::start(world.server().address());
-    let place = Place::new().mounted(300).with(&PEERS);
+    let place = Place::new().mounted(300);
     place.log_in_as(line.address(), ["guest", "of the guest"]);
     let running = Some(place.mount_home(line.address()).expect("the guest mounts the project"));
     let guest = Device { place, running };
-    let member = world.device_with(&PEERS);
+    let member = world.device();
     let [giver, reader] = if is_giver { [&guest, &member] } else { [&member, &guest] };
     assert!(giver.read("film") == film && reader.path("film").exists());
     order(giver, &["limit", "--up", "1MiB/s"]);

@@ -150,7 +150,7 @@ fn a_push_finishes_despite_crashes_on_both_sides() {
 fn a_push_resumes_after_each_of_ten_server_crashes() {
     let Some(mut world) = World::new() else { return };
     let device = world.device();
-    let bytes = 1024 * MIB;
+    let bytes = larder_testkit::scaled(192).min(1024) as usize * MIB;
     let big = world.random_bytes(bytes);
     world.cut();
     device.write("big", &big);

@@ -5,8 +5,8 @@
 
 use crate::support;
 use crate::support::http::Client;
-use crate::support::load::assert_within;
 use crate::support::remote::{MIB, World, errno, names};
+use larder_testkit::load::assert_within;
 use rustix::io::Errno;
 use serde_json::Value;
 use std::fs;

@@ -2,11 +2,11 @@
 
 use crate::support::clock::Machine;
 use crate::support::http::Client;
-use crate::support::load::assert_fastest_within;
 use crate::support::process::signal;
 use crate::support::server::{LineProcess, Place};
 use crate::support::{lacking, skip, soon};
 use larder_drive::Clock;
+use larder_testkit::load::assert_fastest_within;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 

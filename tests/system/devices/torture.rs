@@ -2,7 +2,6 @@
 //! are killed, hang, are cut off or are slow. In the end all must show the same files, all changes must be
 //! sent, and every acknowledged content must be in the tree or in the history.
 //!
-//! `LARDER_TORTURE_SECONDS` is the length of a round, and `LARDER_TORTURE_ROUNDS` is the number of rounds.
 //! The first round has the seed `LARDER_TEST_SEED`, and each further round the next number. The same seed
 //! leads to the same choices, but not to the same timing.
 
@@ -216,10 +215,7 @@ fn keep(world: &World, seed: u64) {
 
 fn round(seed: u64, seconds: u64) -> Findings {
     let is_alone = seed.is_multiple_of(ALONE);
-    println!(
-        "LARDER_TEST_SEED={seed} LARDER_TORTURE_SECONDS={seconds}{}",
-        if is_alone { " (alone)" } else { "" }
-    );
+    println!("round with seed {seed}, {seconds} s{}", if is_alone { " (alone)" } else { "" });
     let mut world = World::new(seed, seconds + CALM_S);
     world.restores = !is_alone;
     let mut repository = Repository::new(&world.devices[0].top());
@@ -267,9 +263,9 @@ fn no_acknowledged_write_is_lost_under_faults() {
     if let Some(why) = lacking(true, &["cc", "git"]) {
         return skip(&why);
     }
-    let rounds = support::number("LARDER_TORTURE_ROUNDS", ROUNDS);
-    let seconds = support::number("LARDER_TORTURE_SECONDS", SECONDS);
-    let seed = support::number("LARDER_TEST_SEED", u64::from(std::process::id()));
+    let rounds = support::scaled(ROUNDS);
+    let seconds = support::scaled(SECONDS).min(90);
+    let seed = larder_testkit::seed();
     for seed in seed..seed + rounds {
         let findings = round(seed, seconds);
         assert!(findings.is_empty(), "seed {seed}: {findings:#?}");

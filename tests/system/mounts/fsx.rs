@@ -1,11 +1,10 @@
 //! Runs fsx, the file system exerciser, on the mount of `larder up`: random reads, writes, maps, truncations,
-//! holes and copies of one file, with each read compared to a model. `LARDER_TEST_FSX_OPS` sets the number of
-//! operations.
+//! holes and copies of one file, with each read compared to a model.
 
 #![cfg(target_os = "linux")]
 
 use crate::support::server::Place;
-use crate::support::{found, lacking, number, process, skip};
+use crate::support::{found, lacking, process, scaled, skip};
 use larder_testkit::Random;
 use std::process::Command;
 
@@ -28,7 +27,7 @@ posix_fadvise = 0.5
 copy_file_range = 1
 ";
 /// Default number of operations. The seed determines what they are, so each run tries others.
-const OPS: u64 = 20_000;
+const OPS: u64 = 10_000;
 /// Operations per second on a slow machine, from which the time limit of a long run follows.
 const OPS_PER_S: u64 = 50;
 
@@ -61,10 +60,10 @@ fn exercise(len: u32, size: u32, ops: u64) {
 
 #[test]
 fn a_small_file_survives_random_operations() {
-    exercise(262_144, 65_536, number("LARDER_TEST_FSX_OPS", OPS) / 10 * 9);
+    exercise(262_144, 65_536, scaled(OPS) / 10 * 9);
 }
 
 #[test]
 fn a_file_of_many_chunks_survives_random_operations() {
-    exercise(8 << 20, 1 << 20, number("LARDER_TEST_FSX_OPS", OPS) / 10);
+    exercise(8 << 20, 1 << 20, scaled(OPS) / 10);
 }

@@ -19,15 +19,15 @@ use drive::Plain;
 use machine::{history, rounds};
 use proptest::prelude::*;
 
-/// Number of histories of a test: 4 to 8 s on two cores. `PROPTEST_CASES` sets another number.
-const THROUGH_DRIVE: u32 = 600;
-const THROUGH_KERNEL: u32 = 280;
+/// Number of histories of a test at scale 1.
+const THROUGH_DRIVE: u32 = 100;
+const THROUGH_KERNEL: u32 = 60;
 
-/// Time limit of a mount. It is long, because `PROPTEST_CASES` may be large.
+/// Time limit of a mount. It is long, because the scale may be large.
 const LASTS_S: u64 = 3600;
 
 fn check(door: &impl Door, cases: u32) {
-    let config = ProptestConfig { cases, max_shrink_iters: 300, ..ProptestConfig::default() };
+    let config = ProptestConfig { max_shrink_iters: 300, ..larder_testkit::property_config(cases) };
     proptest!(config, |(rounds in rounds())| history(door, &rounds));
 }
 

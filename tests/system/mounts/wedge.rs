@@ -6,11 +6,11 @@
 mod changes;
 
 use crate::support;
-use crate::support::load::assert_within;
 use crate::support::process::{self, signal};
 use crate::support::remote::{MIB, World, errno, names};
 use crate::support::server::{Place, Server};
 use crate::support::{lacking, skip};
+use larder_testkit::load::assert_within;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;

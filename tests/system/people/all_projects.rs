@@ -4,7 +4,7 @@ use super::team::{add_project, add_user};
 use crate::support::http::Client;
 use crate::support::process::{self, signal};
 use crate::support::remote::{errno, names};
-use crate::support::server::{LARDER, LineProcess, Place, Server};
+use crate::support::server::{LineProcess, Place, Server, binary};
 use crate::support::watchdog::{Watchdog, is_mounted};
 use crate::support::{is_root, lacking, skip, soon};
 use serde_json::{Value, json};
@@ -138,7 +138,7 @@ fn commands_about_a_device_take_all_projects_at_once() {
 
     // The current directory is the folder.
     let deleted = || {
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(binary());
         command.arg("deleted").env("HOME", team.device.path("home")).env_remove("XDG_DATA_HOME");
         process::run(command.current_dir(&dir), LIMIT_S)
     };

@@ -1,11 +1,9 @@
 //! Kills the server with SIGKILL while people change projects, members, roles, invitations, share links and
 //! uploads. What was acknowledged must be there, and what is repeated because its answer was lost must have
 //! no further effect.
-//!
-//! `LARDER_PEOPLE_ROUNDS` sets the number of kills.
 
 use crate::support::http::{Answer, Client, JSON};
-use crate::support::number;
+use crate::support::scaled;
 use crate::support::server::{PASSWORD, Place, Server};
 use larder_testkit::Random;
 use serde_json::{Value, json};
@@ -314,7 +312,7 @@ fn kills_lose_no_acknowledged_act_and_double_none() {
         owner.ok("PUT", &format!("/dav/home/{file}"), &[], b"shared");
     }
     let mut done = vec![0; KINDS.len()];
-    for _ in 0..number("LARDER_PEOPLE_ROUNDS", ROUNDS) {
+    for _ in 0..scaled(ROUNDS) {
         done = act_until_killed(server, &done, 1 + random.below(ACTS));
         server = place.start();
         check(&server, &done);

@@ -1,7 +1,7 @@
 //! Tests the first hour of new people: from a server to its files on the next machine.
 
 use crate::support::process::{self, on_terminal};
-use crate::support::server::{LARDER, PASSWORD, Place};
+use crate::support::server::{PASSWORD, Place, binary};
 use crate::support::watchdog::Watchdog;
 use crate::support::world::{MIB, World};
 use crate::support::{lacking, skip, soon};
@@ -28,8 +28,8 @@ fn at_home(place: &Place, arguments: &[&str]) -> Command {
     let systemctl = programs.join("systemctl");
     std::fs::write(&systemctl, SYSTEMCTL).expect("the script is written");
     std::fs::set_permissions(&systemctl, PermissionsExt::from_mode(0o755)).expect("it can be executed");
-    let mut command = Command::new(LARDER);
-    command.args(arguments).env("HOME", place.path("home")).env("LARDER", LARDER);
+    let mut command = Command::new(binary());
+    command.args(arguments).env("HOME", place.path("home")).env("LARDER", binary());
     command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs.display()));
     for variable in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "NOTIFY_SOCKET"] {
         command.env_remove(variable);

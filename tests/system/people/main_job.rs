@@ -1,8 +1,5 @@
 //! The main job of a team: people are invited to a project, and use the same files over every door, while the
 //! server is killed and one of them loses a device.
-//!
-//! `LARDER_WHOLE_TOOLCHAIN` copies all of the Rust toolchain into the project in place of a part.
-//! `LARDER_UPLOAD_MIB` sets the size of the largest file, from 16 MiB on.
 
 use super::revoked::{LOST_WITHIN, Running, UPLOAD, same_device};
 use super::team::mount;
@@ -15,7 +12,7 @@ use crate::support::remote::errno;
 use crate::support::server::{Place, Server};
 use crate::support::upload::{CHUNK_BYTES, Upload};
 use crate::support::websocket::HANDSHAKE;
-use crate::support::{copy_part_of_toolchain, is_whole_toolchain, lacking, number, skip, soon, within};
+use crate::support::{copy_toolchain, is_scaled_up, lacking, scaled, skip, soon, within};
 use larder_testkit::Random;
 use serde_json::json;
 use std::fs::{self, File};
@@ -33,7 +30,7 @@ const VIEWER: [&str; 2] = ["vic", "a viewer's password"];
 /// Returns the time limit of a program, in seconds; ample for all of them. A client that sends one request
 /// after the other needs many minutes for the 52,000 files of the whole toolchain.
 fn limit_s() -> u64 {
-    if is_whole_toolchain() { 3600 } else { 300 }
+    if is_scaled_up() { 3600 } else { 300 }
 }
 
 /// A server with the project `tools`, which the editor has mounted on a device.
@@ -227,11 +224,11 @@ fn a_team_uses_the_same_files_over_every_door() {
     }
     let mut world = World::new();
     let source = world.home.path("source");
-    copy_part_of_toolchain(&source);
+    copy_toolchain(&source);
     world.write_over_each_door(&source);
     world.refuse_viewer();
 
-    let large = Random::seeded().bytes(number("LARDER_UPLOAD_MIB", 16).max(16) as usize * CHUNK_BYTES);
+    let large = Random::seeded().bytes(scaled(16).min(1024) as usize * CHUNK_BYTES);
     let upload = Upload::start(&world.server, EDITOR, ["tools", "large"], &large);
     world.server = upload.survive(&world.home, world.server);
     world.proxy.redirect(Some(world.server.address()));

@@ -2,11 +2,11 @@
 //! not on the device.
 
 use crate::support::http::{Client, JSON};
-use crate::support::load::assert_fastest_within;
 use crate::support::remote::{MIB, World, errno, names};
 use crate::support::server::Place;
 use crate::support::websocket::HANDSHAKE;
 use crate::support::within;
+use larder_testkit::load::assert_fastest_within;
 use rustix::io::Errno;
 use serde_json::{Value, json};
 use std::fs;

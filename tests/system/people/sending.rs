@@ -68,7 +68,7 @@ impl Sender {
 
 /// Returns a command of a machine without a drive.
 fn without_drive(place: &Place, arguments: &[&str]) -> Command {
-    let mut command = Command::new(crate::support::server::LARDER);
+    let mut command = Command::new(crate::support::server::binary());
     command.args(arguments).env_clear().env("HOME", place.path("home")).current_dir(place.path(""));
     command
 }

@@ -1,11 +1,9 @@
 //! Many clients wait for the events of a project at the same time. Each gets them, and takes little memory.
-//!
-//! `LARDER_WATCHERS` sets their number.
 
 use crate::support::http::{Client, JSON};
 use crate::support::server::{PASSWORD, Place, Server};
 use crate::support::websocket::WebSocket;
-use crate::support::{number, within};
+use crate::support::{scaled, within};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use std::time::Duration;
@@ -40,7 +38,7 @@ fn add_viewer(server: &Server, name: &str) -> String {
 #[test]
 fn idle_watchers_take_little_memory_and_miss_no_event() {
     raise_open_files();
-    let watchers = number("LARDER_WATCHERS", WATCHERS as u64) as usize;
+    let watchers = scaled(WATCHERS as u64).min(10_000) as usize;
     let place = Place::new();
     let server = place.start();
     let users = watchers.div_ceil(PER_USER);

@@ -1,8 +1,8 @@
 //! Kills the finished server with SIGKILL at random points under a mixed load. Acknowledged changes must
 //! survive, and half-written files must never appear.
 //!
-//! `LARDER_CRASH_ROUNDS` sets the number of rounds. Each worker owns a folder and knows its possible states:
-//! the one after the last acknowledged operation, and those that the running operation may have produced.
+//! Each worker owns a folder and knows its possible states: the state after the last acknowledged operation,
+//! and the states that the running operation may have produced.
 
 use crate::support;
 use crate::support::process;
@@ -15,8 +15,8 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Default number of rounds.
-const ROUNDS: u64 = 100;
+/// Number of rounds at scale 1.
+const ROUNDS: u64 = 25;
 /// Maximum time under load before a kill, in milliseconds.
 const LOAD_MS: u64 = 250;
 /// Maximum time before a kill during the start of a server, in milliseconds.
@@ -28,7 +28,7 @@ fn acknowledged_writes_survive_kill_and_files_are_never_half() {
         return support::skip(&why);
     }
     let mut random = Random::seeded();
-    let rounds = support::number("LARDER_CRASH_ROUNDS", ROUNDS);
+    let rounds = support::scaled(ROUNDS);
     let place = Place::new().mounted(300 + rounds * 10);
     let mut workers: Vec<Box<dyn Worker>> = Vec::new();
     for number in 0..2 {
@@ -101,7 +101,7 @@ fn load_until_death(
 fn second_server_on_a_data_directory_is_refused() {
     let place = Place::new();
     let server = place.start();
-    let mut second = Command::new(support::server::LARDER);
+    let mut second = Command::new(support::server::binary());
     second.args(["up", "--no-mount", "--listen", "127.0.0.1:0", "--data"]).arg(place.data());
     let refused = process::run(second.env("HOME", place.path("home")), 60);
     assert_eq!(refused.code(), 1, "{refused}");

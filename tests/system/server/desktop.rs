@@ -6,7 +6,7 @@
 use crate::support;
 use crate::support::process::{run, signal};
 use crate::support::remote::{MIB, World, errno, names};
-use crate::support::server::{LARDER, LineProcess};
+use crate::support::server::{LineProcess, binary};
 use crate::support::watchdog::Watchdog;
 use crate::support::{lacking, skip, soon};
 use rustix::fs::statfs;
@@ -26,7 +26,7 @@ fn shipped(path: &str) -> PathBuf {
 
 /// Returns a PATH in which the program under test is the first `larder`.
 fn path_with_larder() -> String {
-    let folder = Path::new(LARDER).parent().expect("the path has a parent").display().to_string();
+    let folder = Path::new(binary()).parent().expect("the path has a parent").display().to_string();
     format!("{folder}:{}", support::setting("PATH").unwrap_or_default())
 }
 

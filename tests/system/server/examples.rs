@@ -10,11 +10,7 @@ const LIMIT_S: u64 = 60;
 
 /// Returns the path of an example from the same build.
 fn program(name: &str) -> PathBuf {
-    let built = Path::new(support::server::LARDER)
-        .parent()
-        .expect("the path has a parent")
-        .join("examples")
-        .join(name);
+    let built = Path::new(env!("CARGO_BIN_EXE_larder")).with_file_name("examples").join(name);
     assert!(built.exists(), "{} is not built: cargo build --examples", built.display());
     built
 }

@@ -312,7 +312,7 @@ fn mutated_requests_never_hang_or_panic() {
         ),
         format!("GET /api/me HTTP/1.1\r\nHost: {}\r\nCookie: a=\"b\"; larder=AA\r\n\r\n", target.address()),
     ];
-    for round in 0..support::number("LARDER_HOSTILE_ROUNDS", 2000) {
+    for round in 0..support::scaled(2000) {
         let (first, rest) = random.one_of(&seeds).as_bytes().split_at(1);
         let other = random.one_of(&seeds).as_bytes();
         // The first byte stays, so that no request turns into one that changes something.

@@ -2,9 +2,9 @@
 
 use crate::support;
 use crate::support::http::Client;
-use crate::support::load::in_time;
 use crate::support::server::{PASSWORD, Place};
 use larder_testkit::Random;
+use larder_testkit::load::in_time;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
@@ -58,7 +58,7 @@ fn maintenance_under_load_fails_no_read() {
     if let Some(why) = support::lacking(true, &["fusermount3"]) {
         return support::skip(&why);
     }
-    let rounds = support::number("LARDER_MAINTENANCE_ROUNDS", 2);
+    let rounds = support::scaled(2);
     let place = Place::new().configured("history-days = 0\n").mounted(300 + rounds * 5 * LIMIT_S);
     let server = place.start();
     let mut random = Random::seeded();

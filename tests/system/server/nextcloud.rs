@@ -8,7 +8,7 @@ mod restored;
 use crate::support::http::{Answer, Client, JSON};
 use crate::support::proxy::Proxy;
 use crate::support::server::{PASSWORD, Place, Server};
-use crate::support::{lacking, number, process, setting, skip, soon};
+use crate::support::{lacking, process, scaled, setting, skip, soon};
 use larder_testkit::Random;
 use serde_json::{Value, json};
 use std::fs;
@@ -341,7 +341,7 @@ fn check_conflict(sync: &Sync<'_>, client: &mut Client) {
 
 /// Checks that a client that is killed while it sends a large file goes on where it was.
 fn check_large_file(sync: &Sync<'_>) {
-    let content = Random::seeded().bytes(number("LARDER_UPLOAD_MIB", 64) as usize * (1 << 20));
+    let content = Random::seeded().bytes(scaled(64).min(1024) as usize * (1 << 20));
     fs::write(sync.home().join("big"), &content).expect("the file is written");
     let length = content.len() as u64;
     let before = sync.proxy.sent();
@@ -376,7 +376,7 @@ fn rclone_uploads_large_files_as_each_vendor() {
     let Some(rclone) = rclone else { return skip("LARDER_TEST_RCLONE names no program: run tests/run") };
     let place = Place::new();
     let server = place.start();
-    let content = Random::seeded().bytes(number("LARDER_UPLOAD_MIB", 64) as usize * (1 << 20));
+    let content = Random::seeded().bytes(scaled(64).min(1024) as usize * (1 << 20));
     let file = place.path("big");
     fs::write(&file, &content).expect("the file is written");
     let password = process::ok(&rclone, &["obscure", PASSWORD], 60).stdout;

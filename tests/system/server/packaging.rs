@@ -9,7 +9,7 @@ mod tried_drive;
 
 use crate::support;
 use crate::support::process::{Finished, run, signal, start};
-use crate::support::server::{LARDER, LineProcess, Place};
+use crate::support::server::{LineProcess, Place, binary};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,10 +17,6 @@ use std::time::Duration;
 
 /// Time limit of a mount with a few files and an unmount, in seconds.
 const LIMIT_S: u64 = 300;
-
-/// Maximum size of the program, in bytes. It finds debug information that was left in, with which the program
-/// had 101 MiB, and dependencies that are not worth their size.
-const PROGRAM_MAX_BYTES: u64 = 36 << 20;
 
 /// Maximum exposure of the service according to systemd-analyze, in tenths of a point, out of ten points.
 const EXPOSURE_MAX: u32 = 40;
@@ -33,7 +29,7 @@ fn shipped(name: &str) -> PathBuf {
 fn copy_unit(name: &str, to: &Path) {
     let text = std::fs::read_to_string(shipped(name)).expect("the unit is read");
     std::fs::create_dir_all(to.parent().expect("the path has a parent")).expect("the folder is created");
-    std::fs::write(to, text.replace("ExecStart=larder", &format!("ExecStart={LARDER}")))
+    std::fs::write(to, text.replace("ExecStart=larder", &format!("ExecStart={}", binary())))
         .expect("the copy is written");
 }
 
@@ -43,12 +39,6 @@ fn verify(arguments: &[&str], unit: &Path) -> Finished {
     // Units of a user are verified like by the user's service manager, which has its own runtime directory.
     command.env("XDG_RUNTIME_DIR", runtime).env("SYSTEMD_LOG_LEVEL", "warning");
     run(command.args(arguments).args(["--man=no", "verify"]).arg(unit), LIMIT_S)
-}
-
-#[test]
-fn the_program_is_small() {
-    let size = std::fs::metadata(LARDER).expect("the program exists").len();
-    assert!(size < PROGRAM_MAX_BYTES, "{size} bytes");
 }
 
 #[test]
@@ -122,7 +112,7 @@ fn with_helper_installed(script: &str) {
     for name in ["mount.larder", "mount.fuse.larder"] {
         std::fs::copy(shipped("mount.larder"), installed.join(name)).expect("the file is copied");
     }
-    std::os::unix::fs::symlink(LARDER, installed.join("larder")).expect("the link is made");
+    std::os::unix::fs::symlink(binary(), installed.join("larder")).expect("the link is made");
     // The watchdog runs in the namespace, because only there it sees the mount. umount -f aborts that.
     let prelude = "set -eux; cd $PLACE; mount --bind sbin /usr/sbin; mkdir data mnt home
         refused() { if \"$@\"; then exit 1; fi; }

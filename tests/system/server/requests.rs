@@ -2,8 +2,8 @@
 //! above a drive.
 
 use crate::support::http::{self, Answer};
-use crate::support::load::in_time;
 use crate::support::server::Place;
+use larder_testkit::load::in_time;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;

@@ -4,7 +4,7 @@ mod documents;
 
 use crate::support::http::{Client, JSON};
 use crate::support::process;
-use crate::support::server::{LARDER, PASSWORD, Place};
+use crate::support::server::{PASSWORD, Place, binary};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -109,7 +109,7 @@ fn an_admin_names_a_project_as_its_members_do() {
 
 /// Returns the command `larder …` for a machine with the log-ins of `place`, but without its drive.
 fn without_drive(place: &Place, arguments: &[&str]) -> Command {
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(binary());
     command.args(arguments).env("HOME", place.path("home"));
     for variable in ["LARDER_DATA", "XDG_DATA_HOME", "XDG_CONFIG_HOME"] {
         command.env_remove(variable);

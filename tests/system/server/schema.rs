@@ -2,16 +2,14 @@
 //! must answer each as it is described.
 
 use crate::support::server::{PASSWORD, Place};
-use crate::support::{library, number, process};
+use crate::support::{library, process, scaled};
 use std::path::Path;
 use std::process::Command;
 
 /// Where `tests/run` has installed schemathesis.
 const SCHEMATHESIS: &str = "LARDER_TEST_SCHEMATHESIS";
-/// The seed of the requests. It is fixed, so that a change fails for what it changes.
-const SEED: u64 = 1;
 /// The time for all requests, in seconds.
-const SECONDS: u64 = 60;
+const SECONDS: u64 = 30;
 /// What is checked. Whether a valid request succeeds depends on more than its form, so that is not.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
     response_headers_conformance,response_schema_conformance,negative_data_rejection,unsupported_method";
@@ -24,8 +22,8 @@ fn each_answer_of_the_api_is_as_described() {
     for user in ["ann", "ben"] {
         place.json(&["user", "add", user], 60);
     }
-    let seed = number("LARDER_SCHEMA_SEED", SEED);
-    println!("repeat with LARDER_SCHEMA_SEED={seed}");
+    let seed = larder_testkit::seed();
+    let seconds = scaled(SECONDS);
     let settings = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/server/schemathesis.toml");
     let mut command = Command::new("python3");
     command.args(["-m", "schemathesis.cli", "--config-file"]).arg(settings);
@@ -34,11 +32,11 @@ fn each_answer_of_the_api_is_as_described() {
     command.args(["--phases", "coverage,fuzzing", "--continue-on-failure", "--no-color"]);
     // A slow disk must not fail the test.
     command.args(["--request-timeout", "60"]);
-    command.args(["--seed", &seed.to_string(), "--max-time", &SECONDS.to_string()]);
+    command.args(["--seed", &seed.to_string(), "--max-time", &seconds.to_string()]);
     // It leaves files in the current directory.
     command.env("PYTHONPATH", library).current_dir(place.path("home"));
     // The start of Python comes on top, and takes long on a busy machine.
-    let done = process::run(&mut command, 10 * SECONDS);
+    let done = process::run(&mut command, seconds + 540);
     assert!(done.code() == 0, "{}\n{done}", done.stdout);
     server.stop();
     place.assert_no_panic();

@@ -1,6 +1,4 @@
 //! Uploads that are interrupted: the server, the client, or the connection between them ends.
-//!
-//! `LARDER_UPLOAD_MIB` sets the size of the files, from 64 MiB on.
 
 mod programs;
 
@@ -9,7 +7,7 @@ use crate::support::process::{self, Running};
 use crate::support::proxy::Proxy;
 use crate::support::server::{PASSWORD, Place, Server};
 use crate::support::upload::{CHUNK_BYTES, Upload};
-use crate::support::{number, within};
+use crate::support::{scaled, within};
 use larder_testkit::Random;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -21,7 +19,7 @@ const LIMIT_S: u64 = 300;
 
 /// Returns the content of a file that is uploaded in many chunks.
 fn content() -> Vec<u8> {
-    let chunks = number("LARDER_UPLOAD_MIB", 64).max(64) as usize;
+    let chunks = scaled(64).min(1024) as usize;
     Random::seeded().bytes(chunks * CHUNK_BYTES)
 }
 

@@ -1,13 +1,11 @@
 //! Runs that are killed on two devices of one server: half of them at random moments, and half in the middle
 //! of a request.
-//!
-//! `LARDER_SYNC_KILLS` sets the number of runs that are killed.
 
 use super::times::attributes;
 use super::{Device, LIMIT_S, assert_same};
 use crate::support::proxy::Proxy;
 use crate::support::server::Place;
-use crate::support::{number, process, within};
+use crate::support::{process, scaled, within};
 use larder_testkit::Random;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -140,7 +138,7 @@ fn killed_runs_lose_nothing_and_later_ones_complete_them() {
     let devices = [(); 2].map(|()| Device::new(proxy.address()));
     let mut random = Random::seeded();
     let mut wanted = Contents::new();
-    let planned = number("LARDER_SYNC_KILLS", 40);
+    let planned = scaled(40);
     let mut killed = 0;
     let mut runs = 0;
     while killed < planned {

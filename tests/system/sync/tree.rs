@@ -1,9 +1,7 @@
 //! A large tree that users change on both sides: the next run moves only what has changed.
-//!
-//! `LARDER_SYNC_FILES` sets the number of files.
 
 use super::{Device, assert_same};
-use crate::support::number;
+use crate::support::scaled;
 use crate::support::server::Place;
 use serde_json::{Value, json};
 use std::fs;
@@ -44,7 +42,7 @@ fn a_second_run_moves_only_what_has_changed() {
     let server = place.start();
     let [one, other] = [(); 2].map(|()| Device::new(server.address()));
     (0..FOLDERS).for_each(|folder| fs::create_dir(one.path(&folder.to_string())).expect("a folder is made"));
-    let files = (number("LARDER_SYNC_FILES", 2000) as usize).max(2 * (EDITS + RENAMES));
+    let files = scaled(2000).min(20_000) as usize;
     (0..files).for_each(|number| one.write(&path(number), &format!("the file {number}")));
     one.sync(&[]);
     other.sync(&[]);

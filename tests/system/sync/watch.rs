@@ -1,10 +1,10 @@
 //! `larder sync --watch` on devices of one server.
 
 use super::{DAV, Device, LIMIT_S};
-use crate::support::load::assert_fastest_within;
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, Place, Server};
 use crate::support::soon;
+use larder_testkit::load::assert_fastest_within;
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
@@ -93,14 +93,17 @@ fn a_watch_outlasts_a_folder_that_is_built_again() {
     let place = Place::new();
     let server = place.start();
     let device = Device::new(server.address());
-    let built = || (0..60).for_each(|number| device.write(&format!("built-{number}"), "1"));
+    let built = || {
+        fs::create_dir(device.path("built")).expect("the folder is created");
+        (0..60).for_each(|number| device.write(&format!("built/{number}"), "1"));
+    };
     built();
     let running = watch(&device);
     assert_sent(&device, &server, "source");
-    (0..60)
-        .for_each(|number| fs::remove_file(device.path(&format!("built-{number}"))).expect("it is removed"));
-    while !running.line(LIMIT_S).contains("60 of 61 files would be deleted") {}
-    server.client().ok("GET", &format!("{DAV}/built-7"), &[], b"");
+    // All files go at once. A run that saw only the first few deletions would pass them on.
+    fs::rename(device.path("built"), device.place.path("cleaned")).expect("the folder is moved out");
+    while !running.line(LIMIT_S).contains("files would be deleted") {}
+    server.client().ok("GET", &format!("{DAV}/built/7"), &[], b"");
     assert_sent(&device, &server, "meanwhile");
     built();
     assert_sent(&device, &server, "afterwards");

@@ -1,5 +1,5 @@
 // Two browsers in one home send files over a data channel, while the server is far away. The counters of the
-// line to the server show which way the bytes take. FILM_MIB sets the size of the large file.
+// line to the server show which way the bytes take.
 
 import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -11,7 +11,7 @@ import { until } from "./device.mjs";
 import { addAnna, startBrowserAt, startNetwork } from "./network.mjs";
 import { writeRandom } from "./random.mjs";
 import { button, hashOf, offer } from "./rooms.mjs";
-import { startServerAt } from "./server.mjs";
+import { isScaledUp, startServerAt } from "./server.mjs";
 
 const mebibyte = 1 << 20;
 const direct = "It does not pass the server";
@@ -29,7 +29,7 @@ before(async () => {
   ]);
   folder = await mkdtemp(join(tmpdir(), "larder-direct-"));
   const make = async (name, size) => ({ path: await writeRandom(join(folder, name), size), size });
-  film = await make("Film.bin", (process.env.FILM_MIB ?? 300) * mebibyte);
+  film = await make("Film.bin", (isScaledUp ? 300 : 160) * mebibyte);
   clip = await make("Clip.bin", 20 * mebibyte + 1);
   note = await make("Note.bin", 2 * mebibyte - 1);
   await logIn(await open(annas, server.url), addAnna(network.far, server));
@@ -167,7 +167,7 @@ test("a part outlasts a relay that refuses, and a receipt that gets lost", async
   await anna.getByText("Has arrived").nth(1).waitFor();
 });
 
-if (process.env.LONG)
+if (isScaledUp)
   test("a paused part outlasts a sender who is away for minutes", async () => {
     const { anna, ben, moved } = await meet(clip);
     await receiveSome(ben, clip, { pauses: true });

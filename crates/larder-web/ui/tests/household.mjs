@@ -80,7 +80,7 @@ export async function moveIn(server, browser) {
   await put("Notes.md", "# Kitchen\n\n- Order the tiles\n- Call the electrician\n", 0, ben);
   const deleted = documents.slice(-3).map(([name]) => ({ op: "delete", path: `Renovation/${name}` }));
   await server.change(deleted, ben);
-  await post("v1/devices", { name: "Anna's laptop" });
+  await post("devices", { name: "Anna's laptop" });
   const budget = await server.send("GET", "/api/projects/home/files/Renovation/Budget.xlsx?meta");
   await server.send("PUT", `/api/projects/home/stars/${(await budget.json()).id}`, { by: anna });
   const { link } = await post("projects/home/shares", { path: "Renovation/Site photos" });

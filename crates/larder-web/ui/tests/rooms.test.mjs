@@ -13,12 +13,12 @@ import { promisify } from "node:util";
 import { assertAccessible, assertNoFaults, dropOn, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { startDevice, until } from "./device.mjs";
 import { button, chooseBy, hashOf, holdFrom, offer, receive } from "./rooms.mjs";
-import { firstLines, program, startServer } from "./server.mjs";
+import { firstLines, isScaledUp, program, startServer } from "./server.mjs";
 
 const run = promisify(execFile);
 const pieceBytes = 15 * 65_536;
-/** 40 % of it are whole pieces. With LONG=1, it has 300 MiB. */
-const filmBytes = (process.env.LONG ? 320 : 25) * pieceBytes;
+/** 40 % of it are whole pieces. Scaled up, it has 300 MiB. */
+const filmBytes = (isScaledUp ? 320 : 25) * pieceBytes;
 const inTrip = {
   "a.txt": "first",
   "days/empty.txt": "",
@@ -153,7 +153,7 @@ test("a download waits for a sender whose lid is closed", async (t) => {
   await shows(sender, "Has arrived");
 });
 
-if (process.env.LONG)
+if (isScaledUp)
   test("a sender repeats its offer after a transfer has stalled", async () => {
     const sender = await member();
     const release = await holdFrom(sender, 0.4 * filmBytes);

@@ -13,6 +13,9 @@ const run = promisify(execFile);
 const built = fileURLToPath(new URL("../../../../target/debug/larder", import.meta.url));
 export const program = process.env.LARDER_BIN ?? built;
 
+/** True in the soak tier, which uses larger files and waits out real timeouts. */
+export const isScaledUp = Number(process.env.LARDER_TEST_SCALE) > 1;
+
 export const nameAt = (place) => `file-${String(place).padStart(6, "0")}.txt`;
 
 /** Starts a server. `options` are further arguments of `larder up`. */

@@ -8,7 +8,7 @@ import { dirname, join, relative } from "node:path";
 import { after, before, test } from "node:test";
 import { randomBytes } from "node:crypto";
 import { assertAccessible, assertNoFaults, dropOn, logIn, routeFirst, startBrowser } from "./browser.mjs";
-import { startServer } from "./server.mjs";
+import { isScaledUp, startServer } from "./server.mjs";
 
 const largeBytes = 24 << 20;
 let server, browser, folder, anna;
@@ -244,7 +244,7 @@ test("a session that ends during an upload opens no window of the browser", asyn
 });
 
 test("a folder that is dropped again after a crash sends only the rest", async () => {
-  const count = process.env.LONG ? 2000 : 600;
+  const count = isScaledUp ? 2000 : 600;
   for (let at = 0; at < count; at++) await write(`Archive/${at % 40}/${at}.bin`, randomBytes(4000));
   const first = await open();
   await slowDown(first, 200_000);

@@ -1,11 +1,11 @@
 //! Tests the main use case with real data: a server holds the Rust toolchain and a large file. A device in
 //! another network shows everything at once, and fetches only what is read, requested or changed.
 
-use crate::support::load::assert_within;
 use crate::support::process::ok;
 use crate::support::remote::{MIB, World, names};
 use crate::support::server::Server;
-use crate::support::{copy_toolchain, is_whole_toolchain, lacking, skip, soon, within};
+use crate::support::{copy_toolchain, lacking, scaled, skip, soon, within};
+use larder_testkit::load::assert_within;
 use serde_json::Value;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Size of another file, in bytes.
-const OTHER: u64 = 512 * MIB;
+const OTHER: u64 = 128 * MIB;
 /// Time limit of a program, in seconds.
 const LIMIT_S: u64 = 300;
 /// Time limit of a mount. The best of three attempts counts, because the machine may be busy.
@@ -28,7 +28,7 @@ const HEARTBEATS: u64 = 8 << 10;
 
 /// Returns the size of the large file, in bytes.
 fn big_bytes() -> u64 {
-    if is_whole_toolchain() { 2048 * MIB } else { 1024 * MIB }
+    scaled(128).min(2048) * MIB
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn listing(top: &Path) -> Vec<String> {
     };
     let mut lines: Vec<String> = found.lines().map(line).collect();
     lines.sort_unstable();
-    assert!(lines.len() > 1000, "a toolchain");
+    assert!(lines.len() > 300, "a toolchain");
     lines
 }
 

@@ -225,13 +225,13 @@ fn git_is_whole_on_a_second_device_at_any_moment() {
 }
 
 #[test]
-#[ignore = "LibreOffice is large: LONG=1 tests/run"]
+#[ignore = "LibreOffice is large; tests/run soak runs it"]
 fn a_letter_is_whole_on_a_second_device_at_any_moment() {
     read_at_any_moment(&LIBREOFFICE);
 }
 
 #[test]
-#[ignore = "darktable is slow: LONG=1 tests/run"]
+#[ignore = "darktable is slow; tests/run soak runs it"]
 fn a_catalogue_has_its_photos_on_a_second_device() {
     read_at_any_moment(&DARKTABLE);
 }

@@ -1,10 +1,10 @@
 //! A server and devices, each in a namespace of its own, in one network.
 
-use super::{LIMIT_S, PEERS, await_peers, from_server, moved};
+use super::{LIMIT_S, await_peers, from_server, moved};
 use crate::support::namespace::Namespace;
 use crate::support::server::{Place, Server};
 use crate::support::world::MIB;
-use crate::support::{lacking, number, setting, skip};
+use crate::support::{is_scaled_up, lacking, scaled, skip};
 use larder_testkit::Random;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -79,7 +79,7 @@ impl Office {
 
     /// Returns the speed of the server in MiB/s, with what is read ahead. No other device may be running.
     fn sample_server(&mut self) -> f64 {
-        let (running, alone) = self.device(&PEERS);
+        let (running, alone) = self.device(&[]);
         let began = Instant::now();
         read(&alone, 0..SAMPLE_BYTES);
         let speed = from_server(&alone) as f64 / MIB as f64 / began.elapsed().as_secs_f64();
@@ -97,22 +97,22 @@ fn read(device: &Place, part: Range<u64>) {
 
 #[test]
 fn two_peers_with_a_half_each_replace_a_slow_server() {
-    let film_mib = number("LARDER_PEERS_MIB", 64);
+    let film_mib = scaled(64).min(1024);
     let Some(mut office) = Office::new("10.9.0.", film_mib) else { return };
     let whole = office.film_bytes;
-    let is_measured = setting("LARDER_PEERS_MIB").is_some();
-    let of_server = is_measured.then(|| office.device(&[])).map(|(running, alone)| {
+    let is_measured = is_scaled_up();
+    let of_server = is_measured.then(|| office.device(&["--peers", "false"])).map(|(running, alone)| {
         let speed = office.read_all(&alone);
         running.stop();
         speed
     });
     let halves = [0..whole / 2, whole / 2..whole].map(|half| {
-        let device = office.device(&PEERS);
+        let device = office.device(&[]);
         read(&device.1, half);
         device
     });
     office.home.run(&["limit", "--down", "1MiB/s"], LIMIT_S).ok();
-    let (running, third) = office.device(&PEERS);
+    let (running, third) = office.device(&[]);
     await_peers(&third, 2);
     let of_halves = office.read_all(&third);
     let shares = moved(&third, "received_bytes");
@@ -123,7 +123,7 @@ fn two_peers_with_a_half_each_replace_a_slow_server() {
     assert!(text.contains(" from peers") && text.matches(" at 10.9.0.").count() == 2, "{text}");
     let _places = halves.map(|(running, place)| (running.stop(), place));
     if let Some(of_server) = of_server {
-        let (last, fourth) = office.device(&PEERS);
+        let (last, fourth) = office.device(&[]);
         await_peers(&fourth, 1);
         let of_peer = office.read_all(&fourth);
         last.stop();
@@ -142,13 +142,13 @@ fn two_peers_with_a_half_each_replace_a_slow_server() {
 #[test]
 fn peers_meet_again_over_ipv6_while_the_server_is_off() {
     let Some(mut office) = Office::new("2001:db8:9::", 40) else { return };
-    let (giving, giver) = office.device(&PEERS);
-    let (reading, reader) = office.device(&PEERS);
+    let (giving, giver) = office.device(&[]);
+    let (reading, reader) = office.device(&[]);
     office.read_all(&giver);
     [&giver, &reader].into_iter().for_each(|device| await_peers(device, 1));
     reading.stop();
     // The server sends a list without the reader among those that are connected.
-    let (other, _place) = office.device(&PEERS);
+    let (other, _place) = office.device(&[]);
     await_peers(&giver, 2);
     other.stop();
     office.server.take().map(Server::stop);

@@ -116,7 +116,7 @@ fn equal_trees_of_two_devices_become_one() {
 #[test]
 fn a_policy_keeps_one_file_and_a_version_of_the_other() {
     let Some(world) = World::new() else { return };
-    for (policy, expected) in [("keep-local", &b"of the other"[..]), ("keep_server", b"of the one")] {
+    for (policy, expected) in [("keep-local", &b"of the other"[..]), ("keep-server", b"of the one")] {
         let one = world.device();
         let mut two = world.device_with(&["--conflicts", policy]);
         both_write(&world, &one, &mut two);

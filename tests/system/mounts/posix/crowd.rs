@@ -1,13 +1,13 @@
-//! Tests a folder with a million names: each is listed once and found quickly, while others are created and
-//! deleted.
+//! Tests a folder with up to a million names: each is listed once and found quickly, while others are created
+//! and deleted.
 
 use super::{errno, raw};
-use crate::support::load::assert_within;
 use crate::support::mount::{TestMount, dav};
 use larder_core::{Name, NodeId};
 use larder_store::Durability;
 use larder_testkit::Random;
-use larder_testkit::million::{self, NAMES, text};
+use larder_testkit::load::assert_within;
+use larder_testkit::million::{self, text};
 use rustix::fs::Dir;
 use rustix::io::Errno;
 use std::collections::HashSet;
@@ -22,11 +22,16 @@ const SOME: u64 = 500;
 /// the folder has.
 const QUICK: Duration = Duration::from_millis(2);
 
+fn names() -> u64 {
+    larder_testkit::scaled(50_000).min(million::NAMES)
+}
+
 /// Creates the folder `d` with its names.
 fn fill(mount: &TestMount) {
     let name = Name::new("d").expect("the name is valid");
     let folder = mount.drive().make_folder(&dav(), NodeId::ROOT, name, 0o777).expect("folder was created");
-    for ops in million::batches(mount.drive().catalog(), folder.id) {
+    for ops in million::batches(mount.drive().catalog(), folder.id).take((names() / million::BATCH) as usize)
+    {
         mount.drive().commit(&dav(), Vec::new(), ops, Durability::Process).expect("the change is committed");
     }
     mount.settle();
@@ -60,7 +65,7 @@ struct Listed {
 
 impl Listed {
     fn new() -> Listed {
-        Listed { numbers: vec![0; NAMES as usize], others: HashSet::new() }
+        Listed { numbers: vec![0; names() as usize], others: HashSet::new() }
     }
 
     fn note(&mut self, name: String) {
@@ -72,7 +77,7 @@ impl Listed {
 }
 
 #[test]
-fn a_million_names_are_listed_once_and_found_quickly() {
+fn huge_folders_are_listed_once_and_found_quickly() {
     let Some(mount) = TestMount::lasting(LIMIT_S) else { return };
     timed("made", || fill(&mount));
     look_up(&mount);
@@ -91,7 +96,7 @@ fn look_up(mount: &TestMount) {
     let mut random = Random::seeded();
     let ((), took) = timed("lookups of some names", || {
         for _ in 0..SOME {
-            let number = random.below(NAMES);
+            let number = random.below(names());
             assert!(
                 fs::metadata(mount.path(&format!("d/{}", text(number)))).expect("the file exists").is_file()
             );
@@ -105,12 +110,12 @@ fn look_up(mount: &TestMount) {
 /// Deletes and creates names on both sides of the present position of a listing. Returns the numbers of the
 /// deleted names.
 fn disturb(mount: &TestMount, at: u64) -> [u64; 2] {
-    let gone = [at / 2, NAMES - 1 - at / 3];
+    let gone = [at / 2, names() - 1 - at / 3];
     for number in gone {
         // The file may have been deleted by an earlier call.
         let _ = fs::remove_file(mount.path(&format!("d/{}", text(number))));
     }
-    for new in [format!("d/{}-new", text(at / 2)), format!("d/{}-new", text(NAMES - 1 - at / 3))] {
+    for new in [format!("d/{}-new", text(at / 2)), format!("d/{}-new", text(names() - 1 - at / 3))] {
         File::create(mount.path(&new)).expect("file was created");
     }
     gone
@@ -123,7 +128,7 @@ fn list_while_others_come_and_go(mount: &TestMount) {
     timed("listed again meanwhile", || {
         for (at, name) in (1..).zip(listing(mount)) {
             listed.note(name);
-            if at % (NAMES / SOME) == 0 && at < NAMES {
+            if at % (names() / SOME) == 0 && at < names() {
                 let started = Instant::now();
                 gone.extend(disturb(mount, at));
                 changing += started.elapsed();
@@ -140,5 +145,5 @@ fn list_while_others_come_and_go(mount: &TestMount) {
     }
     assert_within(changing, QUICK * SOME as u32 * 4, "changes of names");
     let left = listing(mount).count() as u64;
-    assert!(left > NAMES - gone.len() as u64, "{left} names are left");
+    assert!(left > names() - gone.len() as u64, "{left} names are left");
 }

@@ -1,6 +1,7 @@
 //! Tests listings: long ones, ones that change while they are read, and returning to an earlier position.
 
 use crate::support::mount::TestMount;
+use larder_testkit::million::empty_file;
 use rustix::fs::Dir;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -10,10 +11,12 @@ const NAMES: usize = 20_000;
 
 fn fill(mount: &TestMount, count: usize) -> BTreeSet<String> {
     fs::create_dir(mount.path("d")).expect("folder was created");
-    let names = (0..count).map(|i| format!("{:07}-{}", i * 7919 % count, "n".repeat(i % 40)));
+    let names: BTreeSet<String> =
+        (0..count).map(|i| format!("{:07}-{}", i * 7919 % count, "n".repeat(i % 40))).collect();
+    let folder = mount.node("d");
+    let ops: Vec<_> = names.iter().map(|name| empty_file(mount.drive().catalog(), folder, name)).collect();
+    mount.commit(&ops);
     names
-        .inspect(|name| drop(File::create(mount.path(&format!("d/{name}"))).expect("file was created")))
-        .collect()
 }
 
 fn open(mount: &TestMount) -> Dir {

@@ -3,6 +3,8 @@
 use super::{as_nobody, errno, raw};
 use crate::support::is_root;
 use crate::support::mount::TestMount;
+use larder_core::{Name, NodeId};
+use larder_store::Op;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags};
 use rustix::io::Errno;
 use std::ffi::OsStr;
@@ -92,9 +94,11 @@ fn a_file_has_at_most_as_many_names_as_on_ext4() {
     let Some(mount) = TestMount::new() else { return };
     let file = mount.path("f");
     fs::write(&file, "x").expect("the file is written");
-    for i in 1..65_000 {
-        fs::hard_link(&file, mount.path(&i.to_string())).expect("the link is made");
-    }
+    let node = mount.node("f");
+    let name = |i: u32| Name::new(i.to_string()).expect("the name is valid");
+    let links: Vec<_> = (2..65_000).map(|i| Op::Link { node, parent: NodeId::ROOT, name: name(i) }).collect();
+    mount.commit(&links);
+    fs::hard_link(&file, mount.path("last")).expect("the link is made");
     assert_eq!(errno(fs::hard_link(&file, mount.path("more"))), raw(Errno::MLINK));
     assert_eq!(fs::metadata(&file).expect("the file exists").nlink(), 65_000);
 }

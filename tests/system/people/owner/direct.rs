@@ -24,7 +24,7 @@ fn members_nearby_read_from_the_machine_of_the_owner() {
     let home = Place::new();
     let server = home.start();
     let proxy = Proxy::start(server.address());
-    let owner = Place::new().with_variable("LARDER_PEERS", "true");
+    let owner = Place::new();
     owner.log_in(proxy.address());
     let folder = owner.path("footage");
     fs::create_dir(&folder).expect("the folder is created");
@@ -33,7 +33,7 @@ fn members_nearby_read_from_the_machine_of_the_owner() {
     // The server keeps nothing, so that each download needs the owner.
     let mut command = owner.command(&["publish", "--direct-port", "0", "--keep-at-server", "never"]);
     let _publisher = LineProcess::start(command.arg(&folder).arg("home/shared"));
-    let member = Place::new().with_variable("LARDER_PEERS", "true");
+    let member = Place::new();
     member.log_in_as(server.address(), ["ben", &add_user(&home, "ben")]);
 
     let request = json!({ "file_path": "shared/film", "request_mode": "delta" }).to_string();

@@ -1,19 +1,16 @@
 //! The main job of an owner: others mount the project, see a shared folder with real data, and open single
 //! files of it, while the owner's machine pauses, dies and comes back.
-//!
-//! `LARDER_WHOLE_TOOLCHAIN` shares all of the Rust toolchain in place of its libraries. `LARDER_UPLOAD_MIB`
-//! sets the size of the film, from 32 MiB on.
 
 use super::{pause_around, stored_bytes};
 use crate::people::team::add_user;
-use crate::support::load::assert_within;
 use crate::support::process::ok;
 use crate::support::proxy::Proxy;
 use crate::support::remote::{MIB, errno};
 use crate::support::server::{LineProcess, Place, Server};
 use crate::support::world::push;
-use crate::support::{is_whole_toolchain, lacking, number, skip, soon, within};
+use crate::support::{is_scaled_up, lacking, scaled, skip, soon, within};
 use larder_testkit::Random;
+use larder_testkit::load::assert_within;
 use rustix::fs::getxattr;
 use rustix::io::Errno;
 use serde_json::Value;
@@ -70,7 +67,9 @@ impl World {
         let proxy = Proxy::start(server.address());
         let owner = Place::new();
         owner.log_in(proxy.address());
-        let member = Place::new().mounted(LIMIT_S).with(&["--reader-deadline", deadline_s]);
+        // These tests count and stall the owner's traffic, so the member must not fetch from it directly.
+        let member =
+            Place::new().mounted(LIMIT_S).with(&["--reader-deadline", deadline_s, "--peers", "false"]);
         member.log_in_as(server.address(), ["ben", &add_user(&home, "ben")]);
         let mounted = member.mount_home(server.address()).unwrap_or_else(|why| panic!("{why}"));
         Some(World { home, server, proxy, owner, member, mounted })
@@ -145,7 +144,7 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
 fn members_open_single_files_of_a_shared_toolchain() {
     let Some(world) = World::new(&["rustc"]) else { return };
     let sysroot = PathBuf::from(ok("rustc", &["--print", "sysroot"], 60).stdout.trim());
-    let folder = if is_whole_toolchain() { sysroot } else { sysroot.join("lib") };
+    let folder = if is_scaled_up() { sysroot } else { sysroot.join("lib") };
     let before_bytes = stored_bytes(&world.home.data());
     let _publisher = world.publish(&folder);
     let files = files(&folder);
@@ -177,7 +176,7 @@ fn a_mounted_film_outlasts_pauses_and_deaths_of_its_owner() {
     let Some(world) = World::new(&[]) else { return };
     let folder = world.owner.path("footage");
     fs::create_dir(&folder).expect("the folder is created");
-    let film = Random::seeded().bytes((number("LARDER_UPLOAD_MIB", 32).max(32) * MIB) as usize);
+    let film = Random::seeded().bytes((scaled(32).min(1024) * MIB) as usize);
     fs::write(folder.join("film"), &film).expect("the file is written");
     fs::write(folder.join("later"), "kept here").expect("the file is written");
     let publisher = world.publish(&folder);

@@ -4,7 +4,7 @@ use super::{LENGTH, LIMIT_S, World, last_event};
 use crate::support::disk::SmallDisk;
 use crate::support::process::signal;
 use crate::support::world::MIB;
-use crate::support::{is_root, setting, skip, soon};
+use crate::support::{is_root, is_scaled_up, skip, soon};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -74,7 +74,7 @@ fn a_transfer_outlasts_cut_connections_and_its_server() {
 #[test]
 fn a_transfer_outlasts_a_closed_lid_at_each_end() {
     // With the longer time, the server cancels the transfer because its sender has left.
-    let sleep = Duration::from_secs(if setting("LONG").is_some() { 200 } else { 1 });
+    let sleep = Duration::from_secs(if is_scaled_up() { 200 } else { 1 });
     let world = World::new();
     world.file("film.mkv", 3 * LENGTH);
     let sender = world.send(&["film.mkv"]);

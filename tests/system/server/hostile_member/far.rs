@@ -5,7 +5,7 @@ use super::answers::{entry, make};
 use super::locks::{EXCLUSIVE, lock};
 use super::target::Target;
 use crate::support::http::{Client, JSON};
-use crate::support::load::assert_within;
+use larder_testkit::load::assert_within;
 use std::time::{Duration, Instant};
 
 /// Number of nested folders.

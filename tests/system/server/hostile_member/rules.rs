@@ -2,7 +2,7 @@
 
 use super::target::Target;
 use crate::support::http::JSON;
-use crate::support::load::assert_within;
+use larder_testkit::load::assert_within;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ fn rules_of_a_viewers_device_do_not_delay_others() {
     let (mut device, _) = target.device(&mut target.viewer());
     let near = format!("exclude **/*{}b\n", "a".repeat(40));
     let update = |count| serde_json::json!({ "text": near.repeat(count), "version": 0 }).to_string();
-    let url = "/api/v1/devices/current/rules";
+    let url = "/api/v1/projects/home/devices/current/rules";
     let refused = device.send("PUT", url, &[JSON], update(RULES + 1).as_bytes()).expect("the server answers");
     assert_eq!(refused.status, 400);
     device.ok("PUT", url, &[JSON], update(RULES).as_bytes());

@@ -1,10 +1,10 @@
 //! A server with members, and the checks that it must pass during and after an attack by one of them.
 
 use crate::support::http::{Client, JSON, connect};
-use crate::support::load::{assert_within, slowness};
 use crate::support::process;
 use crate::support::server::{Place, Server};
 use crate::support::{soon, within};
+use larder_testkit::load::{assert_within, slowness};
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::{BufReader, Write};

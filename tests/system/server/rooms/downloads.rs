@@ -4,7 +4,7 @@ use super::person::{Person, text};
 use super::{ROOM, begin_download, file_of, two};
 use crate::support::http::Client;
 use crate::support::server::Place;
-use crate::support::{lacking, process, setting, skip, soon, within};
+use crate::support::{is_scaled_up, lacking, process, skip, soon, within};
 use serde_json::json;
 use std::io::Read;
 use std::time::Duration;
@@ -60,7 +60,7 @@ fn a_download_waits_for_its_sender() {
     let mut download = begin_download(&anna, &fetched);
 
     // A machine that sleeps closes nothing. The server needs 24 s to notice that, and gives up after 144 s.
-    let is_long = setting("LONG").is_some();
+    let is_long = is_scaled_up();
     let _silent = is_long.then_some(ben.socket);
     let mut shown = || anna.send(&format!("GET {fetched}/progress"), &[], b"").json();
     assert!(soon(|| shown()["waiting_for"] == ben.id), "{}", shown());
