@@ -64,6 +64,7 @@ fn an_event_is_recorded_with_its_effect() {
 fn an_event_names_the_request_and_what_it_was_sent_with() {
     let (team, store) = team();
     add(&team, "ann", Role::Owner);
+    store.clock.advance(SECOND);
     let password = sent_by(log_in(&team, "ann").expect("the password is right"), "curl/8");
     let made = team.tokens().make(&password, NewToken::device("laptop")).and_then(|made| made.commit());
     let (token, secret) = made.expect("the token is made");

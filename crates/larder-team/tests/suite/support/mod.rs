@@ -9,6 +9,7 @@ use larder_team::{
     Caller, Member, NewMember, NewProject, NewUser, Project, RequestClient, ServerRole, Team, TeamParts,
     TeamSettings, retry,
 };
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,10 +19,16 @@ pub const PASSWORD: &str = "long enough";
 pub const SECOND: i64 = 1_000_000_000;
 pub const DAY: i64 = 24 * 3600 * SECOND;
 
-/// Fills `bytes` with bytes that differ from those of every other call.
+/// Fills `bytes` with bytes that differ from those of every other call in the same test.
+///
+/// Ids decide the order of records from the same instant. So the thread of a test has a sequence of its own,
+/// which does not depend on the tests that run in parallel. Spawned threads share another sequence.
 pub fn random(bytes: &mut [u8]) {
-    static NEXT: AtomicU64 = AtomicU64::new(1);
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    thread_local!(static OWN: Cell<u64> = const { Cell::new(1) });
+    static SHARED: AtomicU64 = AtomicU64::new(1 << 32);
+    let is_test_thread = std::thread::current().name().is_some_and(|name| name.contains("::"));
+    let number =
+        if is_test_thread { OWN.replace(OWN.get() + 1) } else { SHARED.fetch_add(1, Ordering::Relaxed) };
     blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(bytes);
 }
 
