@@ -1,12 +1,12 @@
-//! Checks during a long request that its user and its device still have access.
+//! Rechecks, during a long-running request, that the user and device still have access.
 
-use larder_core::{Error, Result};
+use crate::{Error, Result};
 use std::sync::Arc;
 
-/// Checks that a user, or a device, still has access. Called before the data of a long request is
-/// published, and from time to time while a response is sent. One check takes microseconds.
+/// Checks that a user or device still has access. Runs before a long request publishes its data, and
+/// periodically while a response is streamed. A check takes microseconds.
 ///
-/// The default always succeeds. Each request creates one, so it takes no memory.
+/// The default check always succeeds. It does not allocate, because every request creates one.
 #[derive(Clone, Default)]
 pub struct AccountCheck(Option<Arc<dyn Fn() -> bool + Send + Sync>>);
 
@@ -19,11 +19,11 @@ impl AccountCheck {
     /// Checks that the user and the device still have access.
     ///
     /// # Errors
-    /// `Denied` if one of them was removed, or has lost a permission that the request needs.
+    /// `Denied` if either has been removed or has lost a permission that the request needs.
     pub fn check(&self) -> Result<()> {
         if self.0.as_ref().is_none_or(|has_access| has_access()) {
             return Ok(());
         }
-        Err(Error::denied("this user or this device has lost access"))
+        Err(Error::denied("this user or device no longer has access"))
     }
 }

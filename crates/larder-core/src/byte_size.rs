@@ -28,10 +28,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_units() {
-        for (bytes, shown) in [(17, "17 B"), (1536, "1.5 KiB"), (3 << 30, "3.0 GiB"), (1 << 60, "1024.0 PiB")]
+    fn formats_with_binary_units() {
+        for (bytes, expected) in
+            [(17, "17 B"), (1536, "1.5 KiB"), (3 << 30, "3.0 GiB"), (1 << 60, "1024.0 PiB")]
         {
-            assert_eq!(ByteSize(bytes).to_string(), shown);
+            assert_eq!(ByteSize(bytes).to_string(), expected);
         }
     }
 }

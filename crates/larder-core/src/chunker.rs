@@ -9,7 +9,7 @@ use fastcdc::v2020::FastCDC;
 
 /// The minimum chunk size in bytes. The last chunk of a file may be smaller.
 pub const MIN_BYTES: usize = 64 * 1024;
-/// The average chunk size in bytes that the boundary mask aims at.
+/// The target average chunk size in bytes.
 pub const AVG_BYTES: usize = 256 * 1024;
 /// The maximum chunk size in bytes.
 pub const MAX_BYTES: usize = 1024 * 1024;
@@ -18,7 +18,7 @@ pub const MAX_BYTES: usize = 1024 * 1024;
 ///
 /// The result is final if `bytes` holds [`MAX_BYTES`] bytes or reaches the end of the file. With fewer bytes,
 /// the result may be the length of `bytes` although the chunk continues.
-pub fn cut(bytes: &[u8]) -> usize {
+pub fn first_chunk_len(bytes: &[u8]) -> usize {
     if bytes.len() <= MIN_BYTES {
         return bytes.len();
     }
@@ -70,13 +70,13 @@ impl Chunker {
         (self.pending.len() >= MAX_BYTES).then(|| self.split())
     }
 
-    /// Returns the next of the remaining chunks at the end of the stream, or `None` after the last.
+    /// Drains the end of the stream. Each call returns one remaining chunk, then `None`.
     pub fn finish(&mut self) -> Option<(ChunkId, Bytes)> {
         (!self.pending.is_empty()).then(|| self.split())
     }
 
     fn split(&mut self) -> (ChunkId, Bytes) {
-        let body = self.pending.split_to(cut(&self.pending)).freeze();
+        let body = self.pending.split_to(first_chunk_len(&self.pending)).freeze();
         (ChunkId::from_body(&body), body)
     }
 }
@@ -99,11 +99,11 @@ mod tests {
         next.take(len / 8).flat_map(u64::to_le_bytes).collect()
     }
 
-    fn chunks(bytes: &[u8], write: usize) -> Vec<(ChunkId, Bytes)> {
+    fn chunks(bytes: &[u8], write_len: usize) -> Vec<(ChunkId, Bytes)> {
         let mut chunker = Chunker::new();
         let mut out = Vec::new();
-        for piece in bytes.chunks(write) {
-            chunker.push(piece);
+        for part in bytes.chunks(write_len) {
+            chunker.push(part);
             out.extend(std::iter::from_fn(|| chunker.next_chunk()));
         }
         out.extend(std::iter::from_fn(|| chunker.finish()));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn boundaries_are_golden() {
+    fn boundaries_match_golden_vectors() {
         let lengths: Vec<usize> =
             chunks(&noise(4 << 20), 1 << 20).iter().map(|(_, body)| body.len()).collect();
         assert_eq!(lengths, GOLDEN);
@@ -126,11 +126,11 @@ mod tests {
     ];
 
     #[test]
-    fn writes_do_not_move_boundaries() {
+    fn boundaries_do_not_depend_on_write_size() {
         let bytes = noise(5 << 20);
         let whole = chunks(&bytes, bytes.len());
-        for write in [4096, 65_537, 1 << 20] {
-            assert_eq!(chunks(&bytes, write), whole, "writes of {write}");
+        for write_len in [4096, 65_537, 1 << 20] {
+            assert_eq!(chunks(&bytes, write_len), whole, "writes of {write_len}");
         }
         assert_eq!(whole.iter().flat_map(|(_, body)| body.iter().copied()).collect::<Vec<u8>>(), bytes);
     }

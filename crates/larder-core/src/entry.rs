@@ -1,88 +1,91 @@
-//! Entries: changes of a drive that a device sends to its server, with the times of the nodes.
+//! Outbox entries: the changes that a device sends to its server, and the node timestamps that accompany
+//! them.
 
 use crate::time::DAY_NS;
-use crate::{Head, NodeId, OpId, OutboxStep, Timestamp};
+use crate::{ManifestRoot, NodeId, OpId, OutboxStep, Timestamp};
 
-/// The most steps of one [`OutboxEntry`].
-pub const STEPS_MAX: usize = 256;
+/// The maximum number of steps in an [`OutboxEntry`].
+pub const MAX_STEPS: usize = 256;
 
-/// The maximum time by which a device's ctime may be ahead of the server's clock: 24 hours, which is more
-/// than a wrong time zone causes.
-pub const AHEAD_MAX_NS: i64 = DAY_NS;
+/// How far a device's ctime may be ahead of the server's clock. 24 hours is enough to tolerate a
+/// misconfigured time zone.
+pub const MAX_CLOCK_SKEW_NS: i64 = DAY_NS;
 
-/// An entry of the outbox.
+/// An entry queued in the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedEntry {
     /// Position in the queue; later entries have greater numbers.
     pub number: u64,
-    /// Idempotency key, by which the server recognises an entry that it has already applied.
+    /// Idempotency key, which lets the server recognize an entry it has already applied.
     pub op_id: OpId,
-    /// The change, which the server applies as a whole.
+    /// The steps of the change, which the server applies atomically.
     pub steps: Vec<OutboxStep>,
 }
 
 impl QueuedEntry {
-    /// Returns the contents that it sets.
-    pub fn heads(&self) -> impl Iterator<Item = &Head> {
-        self.steps.iter().filter_map(OutboxStep::head)
+    /// Returns the manifest roots of all file contents that this entry sets.
+    pub fn manifest_roots(&self) -> impl Iterator<Item = &ManifestRoot> {
+        self.steps.iter().filter_map(OutboxStep::manifest_root)
     }
 
-    /// Returns true if it brings content that takes up room.
+    /// Returns true if the entry sets any non-empty file content.
     pub fn has_content(&self) -> bool {
-        self.heads().any(|head| head.size_bytes > 0)
+        self.manifest_roots().any(|root| root.size_bytes > 0)
     }
 
-    /// Returns true if a full server may refuse it: it does not only remove names.
-    pub fn needs_room(&self) -> bool {
+    /// Returns true if the entry does more than unlink names, so a server that is out of space may reject it.
+    pub fn needs_space(&self) -> bool {
         self.steps.iter().any(|step| !matches!(step, OutboxStep::Unlink { .. }))
     }
 
-    /// Returns by how many bytes the files grow with it; `None` if it does not say what it replaces.
+    /// Returns the net number of bytes the entry allocates, or `None` if it overwrites content of unknown
+    /// size.
     pub fn growth_bytes(&self) -> Option<u64> {
         let mut new_bytes = 0_u64;
         let mut old_bytes = 0_u64;
         for step in &self.steps {
             let (new, old) = match step {
-                OutboxStep::Create { node, .. } => (node.node.head(), None),
-                OutboxStep::Content { was: Some(was), head, .. } => (Some(head), Some(was)),
-                // Most often, this restores the server's content after a conflict: the files do not grow.
+                OutboxStep::Create { node, .. } => (node.node.manifest_root(), None),
+                OutboxStep::Content { was: Some(was), head: root, .. } => (Some(root), Some(was)),
+                // A content change without a precondition usually restores the server's own content after a
+                // conflict, which adds no data.
                 OutboxStep::Content { was: None, .. } => return None,
                 OutboxStep::Unlink { was: Some(was), .. }
                 | OutboxStep::Rename { over: Some((_, Some(was))), .. } => (None, Some(was)),
                 _ => (None, None),
             };
-            new_bytes = new_bytes.saturating_add(new.map_or(0, |head| head.allocated_bytes));
-            old_bytes = old_bytes.saturating_add(old.map_or(0, |head| head.allocated_bytes));
+            new_bytes = new_bytes.saturating_add(new.map_or(0, |root| root.allocated_bytes));
+            old_bytes = old_bytes.saturating_add(old.map_or(0, |root| root.allocated_bytes));
         }
         Some(new_bytes.saturating_sub(old_bytes))
     }
 }
 
-/// A change that a device commits at its server atomically.
+/// A change that a device commits atomically on its server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutboxEntry {
     /// Idempotency key: a second commit with the same id changes nothing and succeeds.
     pub op_id: OpId,
-    /// At most [`STEPS_MAX`]. Either all of them apply, or none.
+    /// At most [`MAX_STEPS`] steps, applied all or nothing.
     pub steps: Vec<OutboxStep>,
-    /// The nodes' times on the device after this change; empty to take the server's. Times of nodes
-    /// that no step touches are ignored.
+    /// The device's timestamps for the nodes after this change. If empty, the server assigns them. Timestamps
+    /// of nodes that no step touches are ignored.
     pub times: Vec<NodeTimes>,
 }
 
-/// The times of a node on the device, or in the mount, that changed it.
+/// The timestamps of a node on the device or mount that changed it.
 ///
-/// They apply only if the server has the node in the state that the device saw. Otherwise another
-/// client changed the node in between, the merged state is new to both, and the node gets the time
-/// of the commit, so that both notice the change.
+/// They are applied only if the server's node is still in the state the device saw. Otherwise another client
+/// has changed the node in the meantime and neither client has seen the merged state, so the node gets the
+/// commit time, which makes both clients notice the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeTimes {
     /// The node.
     pub node: NodeId,
-    /// The server's ctime before the change, as far as the device knows. `None` for a new node, or
-    /// one that already has `ctime`.
-    pub seen: Option<Timestamp>,
-    /// The new mtime; `None` keeps the one that the steps set.
+    /// The server's ctime before the change, as last seen by the device. `None` if the node is new, or if its
+    /// ctime on the server already equals `ctime`.
+    pub base_ctime: Option<Timestamp>,
+    /// The new mtime. `None` keeps the mtime set by the steps.
     pub mtime: Option<Timestamp>,
     /// The new ctime.
     pub ctime: Timestamp,
@@ -93,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_certain_growth_needs_room() {
-        let head = |allocated_bytes| Head { allocated_bytes, ..Head::default() };
+    fn growth_is_known_only_if_the_old_size_is() {
+        let root = |allocated_bytes| ManifestRoot { allocated_bytes, ..ManifestRoot::default() };
         let write = |was: Option<u64>, bytes| OutboxStep::Content {
             node: NodeId::ROOT,
-            was: was.map(head),
-            head: head(bytes),
+            was: was.map(root),
+            head: root(bytes),
             mtime: Timestamp(1),
         };
         let growth = |steps| QueuedEntry { number: 0, op_id: OpId(0), steps }.growth_bytes();

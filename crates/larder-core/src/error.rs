@@ -1,8 +1,9 @@
-//! The error type of all crates: a kind, a message and an optional source error.
+//! The error type shared by all crates: a kind, a message and an optional source error.
 //!
-//! Each boundary (FUSE, HTTP, command line) maps the kind to its own error code. An error must never contain
+//! Each frontend (FUSE, HTTP, command line) maps the kind to its own error codes. Errors must never contain
 //! secrets.
 
+use crate::{ErrorCode, ErrorParams};
 use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
@@ -10,51 +11,51 @@ use std::time::Duration;
 /// The result of an operation that can fail with [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The kinds of failure. The kind says what the caller can do about it. Each boundary maps them with one
-/// exhaustive `match`.
+/// The category of an error, which tells the caller how to react. Each frontend maps it with one exhaustive
+/// `match`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
-    /// The file, record or resource does not exist: create it, or name another one.
+    /// The file, record or resource does not exist.
     NotFound,
-    /// The name is already taken: choose another name, or replace the item that has it.
+    /// The name is already taken. Choose another name or replace the existing item.
     Exists,
-    /// The operation needs a folder: name one.
+    /// The operation requires a folder.
     NotADirectory,
-    /// The operation does not accept a folder: name something else.
+    /// The operation cannot be applied to a folder.
     IsADirectory,
-    /// The folder is not empty: empty it first.
+    /// The folder must be emptied first.
     NotEmpty,
-    /// The input violates a rule of the interface: correct it.
+    /// The input is invalid.
     Invalid,
-    /// A name or the target of a symlink is too long: shorten it.
+    /// A name or symlink target is too long.
     NameTooLong,
-    /// The file would be larger than the drive or its disk allows: write less into one file.
+    /// The file would exceed the maximum size supported by the drive or its disk.
     TooLarge,
-    /// The file already has as many names as a file can have: remove one, or copy the file.
+    /// The file already has the maximum number of hard links. Remove a link or copy the file.
     TooManyLinks,
-    /// The caller lacks the permission: ask for it. Trying again does not help.
+    /// The caller lacks permission. Retrying will not help.
     Denied,
-    /// The mount or the disk accepts no changes: mount it again for writing.
+    /// The mount or disk is read-only and must be remounted for writing.
     ReadOnly,
-    /// Another client has locked the file, or has it open: try again when it is done.
+    /// Another client has the file locked or open. Retry once it is released.
     Locked,
-    /// The state changed since the caller read it: read it again, then repeat the operation.
+    /// The state has changed since the caller read it. Reread it and retry.
     Conflict,
-    /// The disk or a table of fixed size is full: free space.
+    /// The disk or a fixed-size table is full.
     NoSpace,
-    /// The quota of a project, or of the disk, is used up: delete files, or raise the quota.
+    /// A project quota or disk quota is exhausted. Delete files or raise the quota.
     QuotaExceeded,
-    /// The caller sent too many requests: wait for [`Error::retry_after`], then try again.
+    /// The caller has sent too many requests. Retry after [`Error::retry_after`].
     RateLimited,
-    /// There is too little memory now: close files, then try again.
+    /// Not enough memory is available. Close some files and retry.
     OutOfMemory,
-    /// The resource cannot be reached now: try again later.
+    /// The resource is temporarily unreachable. Retry later.
     Unavailable,
-    /// The stored bytes differ from the written ones: look for damage with `larder admin scrub`.
+    /// Stored data is corrupt. `larder admin scrub` finds the damage.
     Corrupt,
-    /// Larder itself is at fault, for example because a task panicked: report it.
+    /// A bug in Larder, such as a panicked task. It should be reported.
     Internal,
-    /// The resource does not support this operation: do without it.
+    /// The resource does not support this operation.
     Unsupported,
 }
 
@@ -85,7 +86,7 @@ impl ErrorKind {
     ];
 
     /// Returns the name of this kind, which is the same over HTTP, on the control socket and with `--json`.
-    /// Source: crates/larder-protocol/PROTOCOL.md.
+    /// Source: crates/larder-device-proto/PROTOCOL.md.
     pub fn as_str(self) -> &'static str {
         match self {
             ErrorKind::NotFound => "not-found",
@@ -117,7 +118,7 @@ impl ErrorKind {
         Self::ALL.into_iter().find(|kind| kind.as_str() == name)
     }
 
-    /// Returns advice for the user that fits every error of this kind.
+    /// Returns the default user-facing hint for this kind.
     fn hint(self) -> Option<&'static str> {
         match self {
             ErrorKind::Corrupt => Some("run `larder admin scrub` to list every affected path"),
@@ -126,7 +127,7 @@ impl ErrorKind {
                 Some("try again later")
             }
             ErrorKind::NoSpace => {
-                Some("free space on the disk; `larder deleted --purge` deletes for good what was deleted")
+                Some("free up disk space; `larder deleted --purge` permanently removes deleted files")
             }
             ErrorKind::QuotaExceeded => Some("delete files, or ask for a larger quota"),
             ErrorKind::Conflict | ErrorKind::Locked => {
@@ -136,46 +137,101 @@ impl ErrorKind {
         }
     }
 
-    /// Returns true if a disk accepts no more bytes, for any reason.
+    /// Returns true if a write was rejected because of a space, quota or file size limit.
     pub fn is_full(self) -> bool {
         matches!(self, ErrorKind::NoSpace | ErrorKind::QuotaExceeded | ErrorKind::TooLarge)
     }
 }
 
-/// A failure: its kind, a message that names what failed, and the underlying error.
+impl From<ErrorKind> for ErrorCode {
+    fn from(kind: ErrorKind) -> Self {
+        match kind {
+            ErrorKind::NotFound => ErrorCode::NotFound,
+            ErrorKind::Exists => ErrorCode::Exists,
+            ErrorKind::NotADirectory => ErrorCode::NotADirectory,
+            ErrorKind::IsADirectory => ErrorCode::IsADirectory,
+            ErrorKind::NotEmpty => ErrorCode::NotEmpty,
+            ErrorKind::Invalid => ErrorCode::Invalid,
+            ErrorKind::NameTooLong => ErrorCode::NameTooLong,
+            ErrorKind::TooLarge => ErrorCode::TooLarge,
+            ErrorKind::TooManyLinks => ErrorCode::TooManyLinks,
+            ErrorKind::Denied => ErrorCode::Denied,
+            ErrorKind::ReadOnly => ErrorCode::ReadOnly,
+            ErrorKind::Locked => ErrorCode::Locked,
+            ErrorKind::Conflict => ErrorCode::Conflict,
+            ErrorKind::NoSpace => ErrorCode::NoSpace,
+            ErrorKind::QuotaExceeded => ErrorCode::QuotaExceeded,
+            ErrorKind::RateLimited => ErrorCode::RateLimited,
+            ErrorKind::OutOfMemory => ErrorCode::OutOfMemory,
+            ErrorKind::Unavailable => ErrorCode::Unavailable,
+            ErrorKind::Corrupt => ErrorCode::Corrupt,
+            ErrorKind::Internal => ErrorCode::Internal,
+            ErrorKind::Unsupported => ErrorCode::Unsupported,
+        }
+    }
+}
+
+/// An error with a kind, a message describing what failed, and an optional source.
 #[derive(Debug)]
 pub struct Error {
     kind: ErrorKind,
-    what: String,
+    code: ErrorCode,
+    /// Boxed because few errors have parameters, and every `Result` pays for the size of this type.
+    params: Option<Box<ErrorParams>>,
+    message: String,
     hint: Option<Cow<'static, str>>,
     retry_after: Option<Duration>,
-    is_elsewhere: bool,
+    is_hosted_elsewhere: bool,
     is_logged: bool,
     errno: Option<i32>,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
 impl Error {
-    /// Creates an error of `kind`. `what` names the affected resource as the user knows it, in a short phrase
-    /// without a full stop.
-    pub fn new(kind: ErrorKind, what: impl Into<String>) -> Self {
-        let what = what.into();
+    /// Creates an error of `kind`. `message` is a short phrase, without a trailing period, that names the
+    /// affected resource in terms the user knows.
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        let message = message.into();
         Self {
             kind,
-            what,
+            code: kind.into(),
+            params: None,
+            message,
             hint: None,
             retry_after: None,
-            is_elsewhere: false,
+            is_hosted_elsewhere: false,
             is_logged: false,
             errno: None,
             source: None,
         }
     }
 
-    /// Puts `subject` before the message: what the error is about, such as the path of a file.
-    pub fn about(mut self, subject: impl fmt::Display) -> Self {
-        self.what = format!("{subject}: {}", self.what);
+    /// Prefixes the message with `subject`, such as a file path.
+    pub fn context(mut self, subject: impl fmt::Display) -> Self {
+        self.message = format!("{subject}: {}", self.message);
         self
+    }
+
+    /// Replaces the default code of the kind with a more specific code.
+    pub fn with_code(mut self, code: ErrorCode) -> Self {
+        self.code = code;
+        self
+    }
+
+    /// Sets the parameters of the code. Like the message, they are sent to clients.
+    pub fn with_params(mut self, params: ErrorParams) -> Self {
+        self.params = Some(Box::new(params));
+        self
+    }
+
+    /// Returns the code. Branch on the code or the kind, never on the message.
+    pub fn code(&self) -> ErrorCode {
+        self.code
+    }
+
+    /// Returns the parameters of the code, if there are any.
+    pub fn params(&self) -> Option<&ErrorParams> {
+        self.params.as_deref()
     }
 
     /// Sets the underlying error.
@@ -184,8 +240,8 @@ impl Error {
         self
     }
 
-    /// Sets advice for the user, in place of the general advice for the kind.
-    pub fn advise(mut self, hint: impl Into<Cow<'static, str>>) -> Self {
+    /// Sets a hint for the user, overriding the default hint for the kind.
+    pub fn with_hint(mut self, hint: impl Into<Cow<'static, str>>) -> Self {
         self.hint = Some(hint.into());
         self
     }
@@ -201,46 +257,47 @@ impl Error {
         self.retry_after
     }
 
-    /// Marks an error about content that is on another machine than its server, so that callers do not take
-    /// the server itself for unavailable.
-    pub fn elsewhere(mut self) -> Self {
-        self.is_elsewhere = true;
+    /// Marks the error as concerning content hosted on another machine, so that callers do not conclude that
+    /// the server itself is unavailable.
+    pub fn hosted_elsewhere(mut self) -> Self {
+        self.is_hosted_elsewhere = true;
         self
     }
 
-    /// Returns true if only this content is unavailable, and its server is not.
-    pub fn is_elsewhere(&self) -> bool {
-        self.is_elsewhere
+    /// Returns true if only the requested content is unavailable, not the server.
+    pub fn is_hosted_elsewhere(&self) -> bool {
+        self.is_hosted_elsewhere
     }
 
-    /// Marks an error about a lasting state that the log names already, so that callers do not log each
-    /// operation that fails because of it.
+    /// Marks the error as caused by a persistent condition that has already been logged, so that callers do
+    /// not log every operation that fails because of it.
     pub fn logged(mut self) -> Self {
         self.is_logged = true;
         self
     }
 
-    /// Returns true if the log names the cause already.
+    /// Returns true if the cause has already been logged.
     pub fn is_logged(&self) -> bool {
         self.is_logged
     }
 
-    /// Returns true if the failure may end by itself, so that a later attempt is worthwhile.
-    pub fn is_passing(&self) -> bool {
+    /// Returns true if the error is transient, so a retry may succeed.
+    pub fn is_transient(&self) -> bool {
         matches!(self.kind, ErrorKind::Unavailable | ErrorKind::RateLimited)
     }
 
-    /// Returns true if a quota of Larder is used up. For a quota of the disk, the error has a source.
+    /// Returns true if one of Larder's own quotas is exhausted, as opposed to a disk quota of the operating
+    /// system. The two are told apart by the source error, which only disk quota errors have.
     pub fn is_over_quota(&self) -> bool {
         self.kind == ErrorKind::QuotaExceeded && self.source.is_none()
     }
 
-    /// Converts an operating-system error; its `ErrorKind` determines the [`ErrorKind`].
+    /// Converts an I/O error, deriving the [`ErrorKind`] from the I/O error's kind.
     ///
-    /// `# Errors` sections call the results *errors of the disk*, or name the system call: `NoSpace`,
-    /// `QuotaExceeded`, `TooLarge` or `ReadOnly` if the disk accepts no more, `Denied`, `OutOfMemory`, and
-    /// `Unavailable` for most others, such as a failed read, or a thread that cannot be started.
-    pub fn io(what: impl Into<String>, source: std::io::Error) -> Self {
+    /// `# Errors` sections refer to the results as *disk errors* or *I/O errors*, or name the system call.
+    /// They are `NoSpace`, `QuotaExceeded`, `TooLarge` or `ReadOnly` if the disk rejects a write, `Denied`,
+    /// `OutOfMemory`, and `Unavailable` for most other failures, such as a failed read or thread spawn.
+    pub fn io(message: impl Into<String>, source: std::io::Error) -> Self {
         use std::io::ErrorKind as E;
         let kind = match source.kind() {
             E::NotFound => ErrorKind::NotFound,
@@ -259,10 +316,10 @@ impl Error {
             E::Unsupported => ErrorKind::Unsupported,
             _ => ErrorKind::Unavailable,
         };
-        Self { errno: source.raw_os_error(), ..Self::new(kind, what).with_source(source) }
+        Self { errno: source.raw_os_error(), ..Self::new(kind, message).with_source(source) }
     }
 
-    /// Returns the errno of the failed system call that [`Error::io`] has converted.
+    /// Returns the errno, if this error was converted from a failed system call by [`Error::io`].
     pub fn errno(&self) -> Option<i32> {
         self.errno
     }
@@ -273,27 +330,26 @@ impl Error {
     }
 
     /// Returns the message without the underlying errors.
-    pub fn what(&self) -> &str {
-        &self.what
+    pub fn message(&self) -> &str {
+        &self.message
     }
 
-    /// Returns advice for the user: the text from [`Error::advise`], or else the advice for the kind. The
-    /// advice for the kind is left out if the message names a command in backquotes, because the command is
-    /// the advice.
+    /// Returns the hint set with [`Error::with_hint`], or else the default hint for the kind. The default is
+    /// omitted if the message already suggests a command in backquotes.
     pub fn hint(&self) -> Option<&str> {
-        let names_command = self.what.contains('`');
-        self.hint.as_deref().or_else(|| self.kind.hint().filter(|_| !names_command))
+        let mentions_command = self.message.contains('`');
+        self.hint.as_deref().or_else(|| self.kind.hint().filter(|_| !mentions_command))
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)?;
+        f.write_str(&self.message)?;
         let mut source = std::error::Error::source(self);
         while let Some(error) = source {
-            // An error of this type would print its own sources, too, which follow anyway.
+            // Print only the message of a nested `Error`. Its `Display` would repeat the remaining sources.
             match error.downcast_ref::<Self>() {
-                Some(own) => write!(f, ": {}", own.what)?,
+                Some(nested) => write!(f, ": {}", nested.message)?,
                 None => write!(f, ": {error}")?,
             }
             source = error.source();
@@ -308,13 +364,13 @@ impl std::error::Error for Error {
     }
 }
 
-/// Returns `None` in place of a [`ErrorKind::NotFound`] error.
+/// Converts an [`ErrorKind::NotFound`] error into `Ok(None)`.
 ///
 /// # Errors
-/// All other errors of `found`.
-pub fn existing<T>(found: Result<T>) -> Result<Option<T>> {
-    match found {
-        Ok(found) => Ok(Some(found)),
+/// Any other error in `outcome`.
+pub fn existing<T>(outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Ok(outcome) => Ok(Some(outcome)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
@@ -334,9 +390,9 @@ macro_rules! shorthand {
 shorthand! {
     /// Creates a [`ErrorKind::NotFound`] error.
     not_found => NotFound;
-    /// Creates a [`ErrorKind::Exists`] error.
+    /// Creates an [`ErrorKind::Exists`] error.
     exists => Exists;
-    /// Creates a [`ErrorKind::Invalid`] error.
+    /// Creates an [`ErrorKind::Invalid`] error.
     invalid => Invalid;
     /// Creates a [`ErrorKind::Denied`] error.
     denied => Denied;
@@ -344,11 +400,11 @@ shorthand! {
     conflict => Conflict;
     /// Creates a [`ErrorKind::Corrupt`] error.
     corrupt => Corrupt;
-    /// Creates a [`ErrorKind::Internal`] error.
+    /// Creates an [`ErrorKind::Internal`] error.
     internal => Internal;
-    /// Creates a [`ErrorKind::Unavailable`] error.
+    /// Creates an [`ErrorKind::Unavailable`] error.
     unavailable => Unavailable;
-    /// Creates a [`ErrorKind::Unsupported`] error.
+    /// Creates an [`ErrorKind::Unsupported`] error.
     unsupported => Unsupported;
 }
 
@@ -365,15 +421,15 @@ mod tests {
     }
 
     #[test]
-    fn a_bug_asks_for_the_log_and_damage_for_a_scrub() {
+    fn default_hint_depends_on_the_kind() {
         let hint = |error: Error| error.hint().expect("the error has a hint").to_owned();
         assert!(hint(Error::internal("x")).contains("log") && !hint(Error::internal("x")).contains("scrub"));
         assert!(hint(Error::corrupt("x")).contains("larder admin scrub"));
     }
 
     #[test]
-    fn special_advice_replaces_the_general_one() {
-        assert_eq!(Error::unavailable("x").advise("start it").hint(), Some("start it"));
+    fn specific_hint_overrides_the_default() {
+        assert_eq!(Error::unavailable("x").with_hint("start it").hint(), Some("start it"));
         assert_eq!(Error::unavailable("x").hint(), Some("try again later"));
         assert_eq!(Error::unavailable("paused: run `larder resume`").hint(), None);
     }
@@ -386,11 +442,11 @@ mod tests {
     }
 
     #[test]
-    fn message_names_the_thing_and_every_cause() {
+    fn message_includes_context_and_sources() {
         let io = std::io::Error::from_raw_os_error(28);
         let error = Error::io("write segments/00000001", io);
         assert_eq!((error.kind(), error.errno()), (ErrorKind::NoSpace, Some(28)));
-        let error = error.about("/data");
+        let error = error.context("/data");
         assert!(error.to_string().starts_with("/data: write segments/00000001: No space left"), "{error}");
     }
 }

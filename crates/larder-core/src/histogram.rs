@@ -1,10 +1,10 @@
-//! Counts durations by their length, for metrics. Every request is counted, so this takes no lock.
+//! A latency histogram for metrics. It is lock-free because every request is recorded.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the buckets in microseconds, inclusive. A request that waits for nothing takes less than
-/// the first; one that waits for a server may take up to the last.
+/// Inclusive upper bounds of the buckets, in microseconds. They range from requests that never block to
+/// requests that wait for a server.
 const BOUNDS_US: [u64; 10] =
     [100, 500, 1_000, 5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000, 60_000_000];
 
@@ -29,17 +29,17 @@ pub struct DurationHistogram {
     sum_ns: AtomicU64,
 }
 
-/// The content of a [`DurationHistogram`] at one time.
+/// A snapshot of a [`DurationHistogram`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct DurationCounts {
-    /// Upper bound of each bucket in seconds, and how many durations are in it but not in an earlier one.
+    /// Each bucket's upper bound in seconds and its count. Counts are not cumulative.
     pub buckets: [(f64, u64); BUCKETS],
     /// The sum of all durations.
     pub sum: Duration,
 }
 
 impl DurationHistogram {
-    /// Counts `duration`.
+    /// Records `duration`.
     pub fn record(&self, duration: Duration) {
         let bucket = BOUNDS_US.iter().position(|bound_us| duration <= Duration::from_micros(*bound_us));
         self.buckets[bucket.unwrap_or(BUCKETS - 1)].fetch_add(1, Ordering::Relaxed);
@@ -47,7 +47,8 @@ impl DurationHistogram {
         self.sum_ns.fetch_add(ns, Ordering::Relaxed);
     }
 
-    /// Returns the present counts. A duration that is recorded meanwhile may be missing in a part of them.
+    /// Returns the current counts. The snapshot is not atomic, so a concurrent recording may be only partly
+    /// reflected.
     pub fn counts(&self) -> DurationCounts {
         let bound_s = |index: usize| BOUNDS_US.get(index).map_or(f64::INFINITY, |us| *us as f64 / 1e6);
         let count = |index: usize| self.buckets[index].load(Ordering::Relaxed);
@@ -59,7 +60,7 @@ impl DurationHistogram {
 }
 
 impl DurationCounts {
-    /// Returns how many durations were counted.
+    /// Returns the number of recorded durations.
     pub fn total(&self) -> u64 {
         self.buckets.iter().map(|(_, count)| count).sum()
     }
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_in_the_first_bucket_that_holds_it() {
+    fn records_into_the_first_matching_bucket() {
         let histogram = DurationHistogram::default();
         for us in [0, 100, 101, 60_000_000, 60_000_001] {
             histogram.record(Duration::from_micros(us));

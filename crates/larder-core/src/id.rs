@@ -1,7 +1,7 @@
 //! Identifiers of nodes, projects, chunks, operations and positions in the change feed.
 //!
-//! The catalog of a server assigns node ids from range 0. `larder-api` grants other ranges to devices, which
-//! create nodes while they are offline.
+//! The catalog of a server assigns node ids from range 0. `larder-api-common` grants other ranges to devices,
+//! which create nodes while they are offline.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -11,11 +11,10 @@ use std::fmt;
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// The root of the first project, `home`. FUSE requires the number 1 for its root (`fuse.h`,
-    /// FUSE_ROOT_ID).
+    /// The root folder of a project. FUSE requires the number 1 for its root (`fuse.h`, FUSE_ROOT_ID).
     pub const ROOT: NodeId = NodeId(1);
-    /// The parent of nodes that were deleted for good, until the next purge removes them. No node has this
-    /// id, so no listing of the history shows them.
+    /// The parent of permanently deleted nodes until the next purge removes them. No node has this id, so
+    /// these nodes never appear in history listings.
     pub const NOWHERE: NodeId = NodeId(0);
 }
 
@@ -40,10 +39,11 @@ impl fmt::Display for ProjectNumber {
     }
 }
 
-/// The bits of a node id below its range number. The server itself uses range 0; each device gets others.
+/// The number of low bits in a node id that identify the node within its id range. The remaining high bits
+/// are the range number. The server uses range 0, and each device is granted its own ranges.
 pub const RANGE_BITS: u32 = 40;
 
-/// The identity of a chunk: the BLAKE3-256 hash of its plain bytes.
+/// The id of a chunk: the BLAKE3-256 hash of its raw bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChunkId(pub [u8; 32]);
 
@@ -69,7 +69,7 @@ impl ChunkId {
         matches!(*self, Self::HOLE | Self::UNWRITTEN)
     }
 
-    /// Returns the first eight bytes as a number, a short key for in-memory tables.
+    /// Returns the first eight bytes as an integer, for use as a short key in in-memory tables.
     pub fn prefix(&self) -> u64 {
         u64::from_be_bytes(self.0[..8].try_into().expect("the range has 8 bytes"))
     }
@@ -91,7 +91,7 @@ impl fmt::Debug for ChunkId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OpId(pub u128);
 
-/// A position in the change feed. It is opaque and valid in this store only; later cursors compare
-/// greater as bytes. Those that a device receives from its server have no order.
+/// An opaque position in the change feed, valid only in the store that issued it. Later cursors compare
+/// greater bytewise, except for cursors that a device receives from its server, which are unordered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor(pub Vec<u8>);

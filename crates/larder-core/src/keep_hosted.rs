@@ -1,16 +1,16 @@
-//! The setting that decides which chunks of held contents a server keeps.
+//! The setting that controls whether a server keeps chunks of device-hosted content.
 
 use serde::{Deserialize, Serialize};
 
-/// The treatment of chunks that a server fetches from the device that holds them.
+/// What a server does with chunks that it fetches from their host device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum KeepHeld {
-    /// Readers get them, and nothing is stored.
+pub enum KeepHosted {
+    /// Pass the chunks to the reader without storing them.
     Never,
-    /// They are stored until others need the space.
+    /// Cache the chunks until the space is needed.
     #[default]
     Cache,
-    /// They are stored like those of any other file.
+    /// Store the chunks permanently, like those of any other file.
     Always,
 }

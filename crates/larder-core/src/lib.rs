@@ -1,22 +1,50 @@
-//! The data types that all crates of Larder share: ids, names, paths, nodes, changes, manifests, chunk
-//! boundaries, roles, sizes, errors, histograms and reference counts; and how bytes become text.
+//! The data types shared by all Larder crates.
 //!
-//! This crate is pure: it reads no clock, disk, network or random numbers, and depends on no other crate of
-//! Larder. Only [`Stop::pause`] lets time pass, for the threads of other crates.
+//! A drive is a tree of [`Node`]s (inodes), identified by [`NodeId`] and addressed by [`Name`] and
+//! [`DrivePath`]. A [`Chunker`] splits file content into chunks, each identified by its hash, a [`ChunkId`].
+//! A [`Manifest`] lists the chunks and holes of one file version, and its root, a [`ManifestRoot`], is stored
+//! in the node. Devices describe their changes as [`OutboxEntry`] values, and every crate reports failures as
+//! an [`Error`]. Start reading at [`node`] and [`manifest`].
+//!
+//! The crate also has small shared utilities: roles, byte sizes, histograms, reference counts, text
+//! encodings, authenticated encryption and cancellation.
+//!
+//! This crate is pure: it uses no clock, disk, network or randomness, and depends on no other Larder crate.
+//! The only exception is [`Stop::pause`], which sleeps on behalf of threads in other crates.
+//!
+//! # Example
+//! ```
+//! use larder_core::{Chunker, Manifest};
+//!
+//! let mut chunker = Chunker::new();
+//! chunker.push(b"hello, world");
+//!
+//! let mut manifest = Manifest::default();
+//! while let Some((id, body)) = chunker.finish() {
+//!     manifest.push(id, body.len() as u64);
+//! }
+//!
+//! // A small file needs no manifest pages, so the callback has nothing to store.
+//! let root = manifest.to_root(|_id, _page| Ok(()))?;
+//! assert_eq!(root.size_bytes, 12);
+//! # Ok::<(), larder_core::Error>(())
+//! ```
 
 #![warn(unreachable_pub)]
 
+mod account_check;
 pub mod byte_size;
 pub mod chunker;
 mod encoding;
 pub mod entry;
 pub mod error;
-pub mod head_builder;
+mod error_code;
 pub mod histogram;
 pub mod id;
-pub mod keep_held;
+pub mod keep_hosted;
 pub mod lazy_manifest;
 pub mod manifest;
+pub mod manifest_builder;
 pub mod manifest_cursor;
 pub mod name;
 pub mod node;
@@ -27,25 +55,27 @@ pub mod step;
 pub mod stop;
 pub mod time;
 
+pub use account_check::AccountCheck;
 pub use byte_size::ByteSize;
 pub use chunker::Chunker;
-pub use encoding::piece_cipher::PieceCipher;
-pub use encoding::sealer::Sealer;
+pub use encoding::cipher::DeterministicCipher;
+pub use encoding::part_cipher::PartCipher;
 pub use encoding::{hex, name_text, percent};
-pub use entry::{AHEAD_MAX_NS, NodeTimes, OutboxEntry, QueuedEntry, STEPS_MAX};
+pub use entry::{MAX_CLOCK_SKEW_NS, MAX_STEPS, NodeTimes, OutboxEntry, QueuedEntry};
 pub use error::{Error, ErrorKind, Result, existing};
-pub use head_builder::{FILE_MAX_BYTES, HeadBuilder};
+pub use error_code::{ErrorCode, ErrorParams};
 pub use histogram::{DurationCounts, DurationHistogram};
 pub use id::{ChunkId, Cursor, NodeId, OpId, ProjectNumber, RANGE_BITS};
-pub use keep_held::KeepHeld;
+pub use keep_hosted::KeepHosted;
 pub use lazy_manifest::{LazyManifest, ManifestEntry};
-pub use manifest::{Extent, Head, LocatedExtent, Manifest};
+pub use manifest::{Extent, LocatedExtent, Manifest, ManifestRoot};
+pub use manifest_builder::{MAX_FILE_BYTES, ManifestBuilder};
 pub use manifest_cursor::ManifestCursor;
 pub use name::{DrivePath, Name};
-pub use node::{Attrs, Node, NodeContent, NodeKind, NodeWithXattrs, XATTR_MAX_BYTES, XATTR_NAME_MAX_BYTES};
+pub use node::{Attrs, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, Node, NodeContent, NodeKind, NodeWithXattrs};
 pub use page_walk::PageWalk;
 pub use ref_counts::RefCounts;
 pub use role::Role;
-pub use step::{CREATE_XATTRS_BYTES, Location, OutboxStep, Removal, Touched};
+pub use step::{Location, MAX_CREATE_XATTRS_BYTES, OutboxStep, Removal, Touched};
 pub use stop::Stop;
 pub use time::{DAY_NS, HOUR_NS, MINUTE_NS, SECOND_NS, Timestamp};

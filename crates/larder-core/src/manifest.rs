@@ -1,63 +1,63 @@
-//! Manifests: the ordered chunks and holes of one version of a file.
+//! Manifests: the ordered chunks and holes that make up one version of a file.
 //!
-//! A node stores a [`Head`]. The head of a short file lists its extents. The head of a long file lists pages
-//! of extents, and each page is itself a chunk. So a local change rewrites one page, and a node stays below
-//! 4 KiB.
+//! A node stores only the manifest root, a [`ManifestRoot`]. For a small file, the root lists the extents
+//! directly. For a large file, it lists pages of extents, and each page is stored as a chunk. A localized
+//! edit therefore rewrites only one page, and a node stays below 4 KiB.
 //!
-//! The plain bytes of a page are its extents, one after the other:
+//! A page is encoded as a sequence of extents:
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | field |
 //! |---|---|---|
-//! | 40·i | 32 | id of the chunk or page; zeros for a hole; zeros and a final 1 for one that is allocated |
-//! | 40·i + 32 | 8 | bytes of the file that the extent covers, little endian, at least 1 |
+//! | 40·i | 32 | id of the chunk or page; all zeros for a hole; zeros and a final 1 for an unwritten extent |
+//! | 40·i + 32 | 8 | number of file bytes the extent covers, little endian, at least 1 |
 
 use crate::{ChunkId, Error, Result, hex};
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of extents in a head. 64 extents take about 2.3 KiB of a node.
-pub const HEAD_MAX: usize = 64;
-/// The number of extents in a full page. The page has 40 KiB and covers about 256 MiB of a file.
+/// The maximum number of extents in a manifest root. 64 extents take about 2.3 KiB in a node.
+pub const MAX_ROOT_EXTENTS: usize = 64;
+/// The number of extents in a full page. A full page is 40 KiB and covers about 256 MiB of a file.
 pub const PAGE_EXTENTS: usize = 1024;
 /// The size of one extent in a page, in bytes.
 pub const EXTENT_BYTES: usize = 40;
-/// The maximum number of page levels in a valid head. Two levels hold [`EXTENTS_MAX`] extents.
-pub const DEPTH_MAX: u8 = 4;
+/// The maximum number of page levels below a valid manifest root. Two levels hold [`MAX_EXTENTS`] extents.
+pub const MAX_DEPTH: u8 = 4;
 
-/// The maximum number of extents of a file: as many as two levels of pages hold, which is 16 TiB of average
-/// chunks. The limit is needed because a page may list the same page repeatedly: a few untrusted bytes could
-/// otherwise describe more extents than fit into memory.
-pub const EXTENTS_MAX: usize = HEAD_MAX * PAGE_EXTENTS * PAGE_EXTENTS;
+/// The maximum number of extents in a file. This is the capacity of two page levels, or 16 TiB at the average
+/// chunk size. The limit is needed because a page may reference the same child page repeatedly, so a few
+/// untrusted bytes could otherwise describe more extents than fit in memory.
+pub const MAX_EXTENTS: usize = MAX_ROOT_EXTENTS * PAGE_EXTENTS * PAGE_EXTENTS;
 
-/// A run of a file that is covered by one chunk, one page of extents, or a hole.
+/// A range of a file that is covered by one chunk, one page of extents, or a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Extent {
     /// The id of the chunk or page, [`ChunkId::HOLE`] or [`ChunkId::UNWRITTEN`].
     pub id: ChunkId,
-    /// Number of bytes of the file that it covers, at least 1.
+    /// The number of file bytes covered. At least 1.
     pub len_bytes: u64,
 }
 
-/// The part of a manifest that the node itself stores.
+/// The manifest root: the part of a manifest that is stored in the node itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Head {
-    /// Size of the file, with holes.
+pub struct ManifestRoot {
+    /// The file size, including holes.
     pub size_bytes: u64,
-    /// Size of the file without its holes, except those that are [`ChunkId::UNWRITTEN`].
+    /// The file size excluding holes. [`ChunkId::UNWRITTEN`] extents count as allocated.
     pub allocated_bytes: u64,
-    /// Number of page levels below the head; 0 if `extents` are chunks and holes.
+    /// The number of page levels below the root. If 0, `extents` are chunks and holes.
     pub depth: u8,
-    /// At most [`HEAD_MAX`] extents.
+    /// At most [`MAX_ROOT_EXTENTS`] extents.
     pub extents: Vec<Extent>,
 }
 
-impl Head {
-    /// Checks that there are at most [`DEPTH_MAX`] levels, and that the extents add up to the size of the
+impl ManifestRoot {
+    /// Checks that there are at most [`MAX_DEPTH`] levels, and that the extents add up to the size of the
     /// file.
     ///
     /// # Errors
-    /// `Corrupt` if not.
+    /// `Corrupt` if either check fails.
     pub fn check(&self) -> Result<()> {
-        if self.depth > DEPTH_MAX {
+        if self.depth > MAX_DEPTH {
             return Err(Error::corrupt(format!("manifest has too many levels: {}", self.depth)));
         }
         check_total(&self.extents, self.size_bytes)
@@ -66,10 +66,10 @@ impl Head {
     /// Returns a strong validator: equal for equal manifests, different for different content. Source:
     /// RFC 9110 § 8.8.1.
     pub fn etag(&self) -> String {
-        hex::digits(&self.digest())
+        hex::encode(&self.digest())
     }
 
-    /// Returns the bytes of [`Head::etag`], a key for records about a content.
+    /// Returns the raw bytes of [`ManifestRoot::etag`], used as the key of records about this content.
     pub fn digest(&self) -> [u8; 16] {
         // All bytes are hashed in one call, because the state of an incremental hasher takes 2 KB.
         let mut bytes = Vec::with_capacity(9 + self.extents.len() * EXTENT_BYTES);
@@ -79,8 +79,8 @@ impl Head {
         blake3::hash(&bytes).as_bytes()[..16].try_into().expect("the range has 16 bytes")
     }
 
-    /// Returns the BLAKE3 hash of the content if the head has it: for files of one chunk, up to some 100 KiB,
-    /// and for empty ones.
+    /// Returns the BLAKE3 hash of the whole content if it is known without reading the file. This is the case
+    /// for empty files and single-chunk files (up to a few hundred KiB).
     pub fn content_hash(&self) -> Option<ChunkId> {
         match &self.extents[..] {
             [] => Some(ChunkId::from_body(b"")),
@@ -89,9 +89,10 @@ impl Head {
         }
     }
 
-    /// Moves the extents into pages until at most [`HEAD_MAX`] are left. Each page is passed to `put`.
+    /// Moves the extents into pages until at most [`MAX_ROOT_EXTENTS`] are left. Each page is passed to
+    /// `put`.
     pub(crate) fn into_paged(mut self, mut put: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<Self> {
-        while self.extents.len() > HEAD_MAX {
+        while self.extents.len() > MAX_ROOT_EXTENTS {
             let pages = self.extents.chunks(PAGE_EXTENTS).map(|page| store_page(page, &mut put));
             self.extents = pages.collect::<Result<_>>()?;
             self.depth += 1;
@@ -125,7 +126,7 @@ impl Manifest {
         manifest
     }
 
-    /// Appends `len_bytes` bytes of chunk `id` (or of a hole). Adjacent holes of a kind are merged.
+    /// Appends `len_bytes` bytes of chunk `id`, or a hole. Adjacent holes of the same kind are merged.
     pub fn push(&mut self, id: ChunkId, len_bytes: u64) {
         if len_bytes == 0 {
             return;
@@ -167,18 +168,23 @@ impl Manifest {
         })
     }
 
-    /// Builds the head. Each page is passed to `put`, which must store it as a chunk.
+    /// Builds the manifest root. Each page is passed to `put`, which must store it as a chunk.
     ///
     /// # Errors
-    /// Returns errors of `put`, and `Unsupported` over [`EXTENTS_MAX`] extents.
-    pub fn to_head(&self, put: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<Head> {
-        if self.extents.len() > EXTENTS_MAX {
-            return Err(Error::unsupported(format!("file has more than {EXTENTS_MAX} chunks and holes")));
+    /// Any error from `put`; `Unsupported` if there are more than [`MAX_EXTENTS`] extents.
+    pub fn to_root(&self, put: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<ManifestRoot> {
+        if self.extents.len() > MAX_EXTENTS {
+            return Err(Error::unsupported(format!("file has more than {MAX_EXTENTS} chunks and holes")));
         }
         let allocated_bytes =
             self.extents.iter().filter(|e| e.id != ChunkId::HOLE).map(|e| e.len_bytes).sum();
-        Head { size_bytes: self.size_bytes(), allocated_bytes, depth: 0, extents: self.extents.clone() }
-            .into_paged(put)
+        ManifestRoot {
+            size_bytes: self.size_bytes(),
+            allocated_bytes,
+            depth: 0,
+            extents: self.extents.clone(),
+        }
+        .into_paged(put)
     }
 
     pub(crate) fn reserve(&mut self, extents: usize) {
@@ -201,7 +207,7 @@ pub(crate) fn store_page(
 /// Decodes a page and appends its extents to `into`.
 ///
 /// # Errors
-/// `Corrupt` if `page` does not have the length of 1 to [`PAGE_EXTENTS`] extents.
+/// `Corrupt` unless `page` consists of between 1 and [`PAGE_EXTENTS`] whole extents.
 pub fn decode(page: &[u8], into: &mut Vec<Extent>) -> Result<()> {
     let (extents, rest) = page.as_chunks::<EXTENT_BYTES>();
     if extents.is_empty() || !rest.is_empty() || extents.len() > PAGE_EXTENTS {
@@ -214,10 +220,10 @@ pub fn decode(page: &[u8], into: &mut Vec<Extent>) -> Result<()> {
     Ok(())
 }
 
-/// Decodes a page that covers `len_bytes` bytes of a file.
+/// Decodes a page that is expected to cover `len_bytes` bytes of a file.
 ///
 /// # Errors
-/// Same as [`decode`]; `Corrupt` if the page covers another number of bytes.
+/// Same as [`decode`], and `Corrupt` if the page covers a different number of bytes.
 pub fn decode_page(page: &[u8], len_bytes: u64) -> Result<Vec<Extent>> {
     let mut extents = Vec::new();
     decode(page, &mut extents)?;
@@ -255,8 +261,8 @@ pub(crate) mod tests {
     use bytes::Bytes;
     use std::collections::HashMap;
 
-    /// Returns a file of `chunks` chunks of 10 bytes each, and its pages.
-    pub(crate) fn file(chunks: u32) -> (Head, Manifest, HashMap<ChunkId, Bytes>) {
+    /// Returns the manifest root, the manifest and the pages of a file with `chunks` chunks of 10 bytes each.
+    pub(crate) fn file(chunks: u32) -> (ManifestRoot, Manifest, HashMap<ChunkId, Bytes>) {
         let mut manifest = Manifest::default();
         (0..chunks).for_each(|i| manifest.push(ChunkId::from_body(&i.to_le_bytes()), 10));
         let mut pages = HashMap::new();
@@ -264,11 +270,11 @@ pub(crate) mod tests {
             pages.insert(id, Bytes::copy_from_slice(body));
             Ok(())
         };
-        let head = manifest.to_head(put).expect("the head is built");
-        (head, manifest, pages)
+        let root = manifest.to_root(put).expect("the root is built");
+        (root, manifest, pages)
     }
 
-    fn long(extents: u32) -> Manifest {
+    fn manifest_with_extents(extents: u32) -> Manifest {
         let mut manifest = Manifest::default();
         for i in 0..extents {
             manifest.push(ChunkId::from_body(&i.to_le_bytes()), 100 + u64::from(i));
@@ -277,8 +283,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_byte_is_found_in_its_extent() {
-        let manifest = long(10);
+    fn locate_finds_the_extent_containing_an_offset() {
+        let manifest = manifest_with_extents(10);
         let at = |offset| manifest.locate(offset).next().map(|l| l.start);
         assert_eq!((at(0), at(99), at(100), at(201)), (Some(0), Some(0), Some(100), Some(201)));
         assert_eq!(at(manifest.size_bytes()), None);
@@ -290,18 +296,18 @@ pub(crate) mod tests {
         for (id, len_bytes) in [(ChunkId::HOLE, 1), (ChunkId::UNWRITTEN, 2), (ChunkId::UNWRITTEN, 3)] {
             manifest.push(id, len_bytes);
         }
-        let head = manifest.to_head(|_, _| Ok(())).expect("a short manifest has no pages");
-        assert_eq!((head.size_bytes, head.allocated_bytes, head.extents.len()), (6, 5, 2));
+        let root = manifest.to_root(|_, _| Ok(())).expect("a short manifest has no pages");
+        assert_eq!((root.size_bytes, root.allocated_bytes, root.extents.len()), (6, 5, 2));
     }
 
     #[test]
-    fn page_layout_is_golden() {
+    fn page_layout_is_stable() {
         let extent = Extent { id: ChunkId([7; 32]), len_bytes: 0x0102 };
         let page = encode(&[extent]);
         assert_eq!(page[..32], [7; 32]);
         assert_eq!(page[32..], [2, 1, 0, 0, 0, 0, 0, 0]);
-        let mut back = Vec::new();
-        decode(&page, &mut back).expect("page is valid");
-        assert_eq!(back, [extent]);
+        let mut decoded = Vec::new();
+        decode(&page, &mut decoded).expect("page is valid");
+        assert_eq!(decoded, [extent]);
     }
 }

@@ -1,13 +1,13 @@
-//! Finds extents of a file of any length with little memory.
+//! Looks up extents by offset in bounded memory, regardless of file size.
 //!
-//! It finds one position at a time. [`LazyManifest`](crate::LazyManifest) keeps all pages that it has read,
-//! and [`PageWalk`](crate::PageWalk) lists everything.
+//! A cursor resolves one offset at a time. In contrast, [`LazyManifest`](crate::LazyManifest) keeps every
+//! page it has read, and [`PageWalk`](crate::PageWalk) enumerates all extents.
 
-use crate::manifest::{self, Head, Manifest};
+use crate::manifest::{self, Manifest, ManifestRoot};
 use crate::{ChunkId, ManifestEntry, Result};
 use bytes::Bytes;
 
-/// The path of pages from the head of a file to the position that was looked up last. It keeps one page of
+/// The path of pages from the root of a file to the position that was looked up last. It keeps one page of
 /// each level in memory, at most 250 KiB. A sequential walk reads each page once.
 ///
 /// # Examples
@@ -16,18 +16,18 @@ use bytes::Bytes;
 /// use larder_core::{ChunkId, Manifest, ManifestCursor};
 /// use std::collections::HashMap;
 ///
-/// // 100 chunks of 1000 bytes: too many for the head, so they are listed in a page.
+/// // 100 chunks of 1000 bytes: too many for the root, so they are listed in a page.
 /// let mut manifest = Manifest::default();
 /// for number in 0..100u8 {
 ///     manifest.push(ChunkId::from_body(&[number]), 1000);
 /// }
 /// let mut pages = HashMap::new();
-/// let head = manifest.to_head(|id, page| {
+/// let root = manifest.to_root(|id, page| {
 ///     pages.insert(id, Bytes::copy_from_slice(page));
 ///     Ok(())
 /// })?;
 ///
-/// let mut cursor = ManifestCursor::new(&head)?;
+/// let mut cursor = ManifestCursor::new(&root)?;
 /// let entry = cursor.locate(42_500, |id| Ok(pages.get(id).cloned()))?;
 /// assert_eq!(entry.and_then(|entry| entry.chunk()), Some(ChunkId::from_body(&[42])));
 /// # Ok::<(), larder_core::Error>(())
@@ -35,39 +35,39 @@ use bytes::Bytes;
 #[derive(Clone, Debug)]
 pub struct ManifestCursor {
     size_bytes: u64,
-    /// Number of page levels below the head.
+    /// The number of page levels below the manifest root.
     depth: u8,
-    /// The entries of the head, then of a page in it, and so on down. Never empty.
+    /// The entries of the root, followed by those of each page on the path down. Never empty.
     levels: Vec<Level>,
 }
 
-/// The entries of a head or page that covers the file from `start` on.
+/// The entries of a root or page that covers the file from offset `start`.
 #[derive(Clone, Debug)]
 struct Level {
     start: u64,
-    list: Manifest,
+    manifest: Manifest,
 }
 
 impl Level {
     fn new(start: u64, extents: &[manifest::Extent]) -> Self {
-        Self { start, list: Manifest::from_extents(extents) }
+        Self { start, manifest: Manifest::from_extents(extents) }
     }
 
-    fn holds(&self, offset: u64) -> bool {
-        offset.checked_sub(self.start).is_some_and(|inside| inside < self.list.size_bytes())
+    fn contains(&self, offset: u64) -> bool {
+        offset.checked_sub(self.start).is_some_and(|relative| relative < self.manifest.size_bytes())
     }
 }
 
 impl ManifestCursor {
-    /// Creates a cursor that holds only the head of the file.
+    /// Creates a cursor from a manifest root without reading any pages.
     ///
     /// # Errors
-    /// `Corrupt` if the extents do not add up to the size of the file, or if there are more than
-    /// [`manifest::DEPTH_MAX`] levels.
-    pub fn new(head: &Head) -> Result<Self> {
-        head.check()?;
-        let levels = vec![Level::new(0, &head.extents)];
-        Ok(Self { size_bytes: head.size_bytes, depth: head.depth, levels })
+    /// `Corrupt` if the extents do not add up to the file size, or there are more than
+    /// [`manifest::MAX_DEPTH`] levels.
+    pub fn new(root: &ManifestRoot) -> Result<Self> {
+        root.check()?;
+        let levels = vec![Level::new(0, &root.extents)];
+        Ok(Self { size_bytes: root.size_bytes, depth: root.depth, levels })
     }
 
     /// Returns the size of the file in bytes.
@@ -75,22 +75,23 @@ impl ManifestCursor {
         self.size_bytes
     }
 
-    /// Returns the chunk or hole that contains byte `offset`, or `None` if `offset` is not below the size of
-    /// the file. `read` returns the plain bytes of a page. If it returns `None`, the result is that page.
+    /// Returns the chunk or hole that contains byte `offset`, or `None` at or past the end of the file.
+    /// `read` returns the raw bytes of a page. If `read` returns `None`, the unread page is returned instead.
     ///
     /// # Errors
-    /// Returns errors of `read`, and `Corrupt` if a page does not add up to the length in its parent.
+    /// Any error from `read`; `Corrupt` if a page's extents do not add up to the length recorded in its
+    /// parent.
     pub fn locate(
         &mut self,
         offset: u64,
         mut read: impl FnMut(&ChunkId) -> Result<Option<Bytes>>,
     ) -> Result<Option<ManifestEntry>> {
-        while self.levels.len() > 1 && !self.levels.last().is_some_and(|level| level.holds(offset)) {
+        while self.levels.len() > 1 && !self.levels.last().is_some_and(|level| level.contains(offset)) {
             self.levels.pop();
         }
         loop {
             let Some(level) = self.levels.last() else { return Ok(None) };
-            let Some(mut located) = level.list.locate(offset.saturating_sub(level.start)).next() else {
+            let Some(mut located) = level.manifest.locate(offset.saturating_sub(level.start)).next() else {
                 return Ok(None);
             };
             located.start += level.start;
@@ -114,8 +115,8 @@ mod tests {
     #[test]
     fn a_sequential_walk_reads_each_page_once() {
         for chunks in [0, 1, 64, 65, 1025, 70_000] {
-            let (head, manifest, pages) = file(chunks);
-            let mut cursor = ManifestCursor::new(&head).expect("head is valid");
+            let (root, manifest, pages) = file(chunks);
+            let mut cursor = ManifestCursor::new(&root).expect("the root is valid");
             let mut read = 0;
             let mut at = 0;
             while let Some(found) = cursor
@@ -141,39 +142,44 @@ mod tests {
     }
 
     #[test]
-    fn missing_pages_are_returned_and_wrong_ones_are_corrupt() {
-        let (head, _, pages) = file(70_000);
-        let mut cursor = ManifestCursor::new(&head).expect("head is valid");
+    fn reports_missing_pages_and_rejects_corrupt_ones() {
+        let (root, _, pages) = file(70_000);
+        let mut cursor = ManifestCursor::new(&root).expect("the root is valid");
         let missing = cursor.locate(5, |_| Ok(None)).expect("a missing page is allowed");
-        assert!(matches!(missing, Some(ManifestEntry::Page(page)) if page.extent == head.extents[0]));
+        assert!(matches!(missing, Some(ManifestEntry::Page(page)) if page.extent == root.extents[0]));
         let wrong = cursor.locate(5, |id| Ok(Some(pages[id].slice(40..)))).expect_err("too short");
         assert_eq!(wrong.kind(), ErrorKind::Corrupt);
         assert!(cursor.locate(5, |id| Ok(Some(pages[id].clone()))).expect("page is valid").is_some());
     }
 
     #[test]
-    fn no_page_of_a_device_panics_and_both_readers_agree() {
+    fn cursor_and_lazy_manifest_agree_on_fuzzed_pages() {
         let extents = [(ChunkId([7; 32]), 1), (ChunkId::HOLE, 1 << 40), (ChunkId::UNWRITTEN, 5)]
             .map(|(id, len_bytes)| Extent { id, len_bytes });
-        let endless = Extent { id: ChunkId([7; 32]), len_bytes: u64::MAX };
-        fuzz(&[manifest::encode(&extents), manifest::encode(&[endless])], |page| {
+        let huge = Extent { id: ChunkId([7; 32]), len_bytes: u64::MAX };
+        fuzz(&[manifest::encode(&extents), manifest::encode(&[huge])], |page| {
             let mut extents = Vec::new();
             if manifest::decode(page, &mut extents).is_err() {
                 return;
             }
             assert_eq!(manifest::encode(&extents), page);
-            // The head expects the length that the page has, so that only the page can be wrong.
+            // The root declares the page's actual length, so only the page itself can be invalid.
             let size_bytes = extents.iter().fold(0, |sum: u64, extent| sum.wrapping_add(extent.len_bytes));
-            let listed = Extent { id: ChunkId::from_body(page), len_bytes: size_bytes };
+            let page_extent = Extent { id: ChunkId::from_body(page), len_bytes: size_bytes };
             let read = |_: &ChunkId| Ok(Some(Bytes::copy_from_slice(page)));
-            // With two levels, the page lists pages, which have the same content.
+            // At depth 2, the page's extents are read as pages, which all have the same content.
             for depth in [1, 2] {
-                let head = Head { size_bytes, allocated_bytes: size_bytes, depth, extents: vec![listed] };
-                let Ok(mut lazy) = LazyManifest::new(&head) else { return };
+                let root = ManifestRoot {
+                    size_bytes,
+                    allocated_bytes: size_bytes,
+                    depth,
+                    extents: vec![page_extent],
+                };
+                let Ok(mut lazy) = LazyManifest::new(&root) else { return };
                 if (0..depth).any(|_| lazy.expand_pages(&(0..u64::MAX), read).is_err()) {
                     return;
                 }
-                let mut cursor = ManifestCursor::new(&head).expect("the other reader accepts it");
+                let mut cursor = ManifestCursor::new(&root).expect("the other reader accepts it");
                 for entry in lazy.locate(0) {
                     let found = cursor.locate(entry.located().start, read);
                     assert_eq!(found.expect("the other reader accepts it"), Some(entry));

@@ -11,13 +11,13 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The maximum length of a name in bytes. Source: NAME_MAX of limits.h(0P) on Linux.
-pub const NAME_MAX_BYTES: usize = 255;
+pub const MAX_NAME_BYTES: usize = 255;
 
-/// The longest suffix that counts as an extension, with its dot.
-const EXTENSION_MAX_BYTES: usize = 16;
+/// The maximum length of a suffix, including the dot, that is treated as a file extension.
+const MAX_EXTENSION_BYTES: usize = 16;
 
 /// The maximum number of names in a path. It bounds every walk from a node up to its root.
-pub const DEPTH_MAX: usize = 2048;
+pub const MAX_PATH_DEPTH: usize = 2048;
 
 /// One component of a path: 1 to 255 bytes without `/` and NUL, and neither `.` nor `..`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,27 +27,28 @@ impl Name {
     /// Validates `bytes` as a name.
     ///
     /// # Errors
-    /// `NameTooLong`; `Invalid` if `bytes` breaks another rule, which the message names.
+    /// `NameTooLong` if the name is too long; `Invalid` if it breaks any other rule. The error message says
+    /// which.
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self> {
         let bytes = bytes.as_ref();
-        let fault = match bytes {
+        let reason = match bytes {
             b"" => "is empty",
             b"." | b".." => "is reserved",
-            _ if bytes.len() > NAME_MAX_BYTES => return Err(too_long()),
+            _ if bytes.len() > MAX_NAME_BYTES => return Err(too_long()),
+            _ if !bytes.iter().any(|byte| matches!(byte, b'/' | 0)) => return Ok(Name(bytes.into())),
             _ if bytes.contains(&b'/') => "contains a slash",
-            _ if bytes.contains(&0) => "contains a NUL byte",
-            _ => return Ok(Name(bytes.into())),
+            _ => "contains a NUL byte",
         };
-        Err(Error::invalid(format!("name {:?} {fault}", String::from_utf8_lossy(bytes))))
+        Err(Error::invalid(format!("name {:?} {reason}", String::from_utf8_lossy(bytes))))
     }
 
-    /// Returns `text` as a name. If it is too long, the part before its extension is cut: other systems count
-    /// letters, and a name of 255 letters may have three times as many bytes.
+    /// Converts `text` to a name, truncating the stem if the name is too long. Other systems limit names to
+    /// 255 characters, which can take three times as many bytes.
     ///
     /// # Errors
     /// `Invalid`, as for [`Name::new`].
-    pub fn shortened(text: &str) -> Result<Self> {
-        Self::with_middle(text.as_bytes(), "")
+    pub fn truncated(text: &str) -> Result<Self> {
+        Self::insert_before_extension(text.as_bytes(), "")
     }
 
     /// Returns the bytes of the name.
@@ -60,37 +61,37 @@ impl Name {
         String::from_utf8_lossy(&self.0)
     }
 
-    /// Returns the name as a text that loses no byte: see [`name_text`].
+    /// Returns the lossless text encoding of the name. See [`name_text`].
     pub fn to_text(&self) -> std::borrow::Cow<'_, str> {
-        name_text::encoded(&self.0)
+        name_text::encode(&self.0)
     }
 
-    /// Returns the name with a label: `name (label).ext`. If that is too long, the part before the label is
-    /// cut.
+    /// Inserts a label before the extension, giving `name (label).ext`. The stem is truncated if the result
+    /// would be too long.
     ///
     /// # Errors
     /// `NameTooLong` if the label itself is too long; `Invalid` if it contains a slash or a NUL byte.
-    pub fn labelled(&self, label: &str) -> Result<Self> {
-        Self::with_middle(self.as_bytes(), &format!(" ({label})"))
+    pub fn with_label(&self, label: &str) -> Result<Self> {
+        Self::insert_before_extension(self.as_bytes(), &format!(" ({label})"))
     }
 
-    /// Returns `bytes` with `middle` before the extension. If that is too long, the part before it is cut.
-    fn with_middle(bytes: &[u8], middle: &str) -> Result<Self> {
+    /// Inserts `infix` before the extension of `bytes`, truncating the stem if the result would be too long.
+    fn insert_before_extension(bytes: &[u8], infix: &str) -> Result<Self> {
         let dot = bytes.iter().rposition(|byte| *byte == b'.');
-        let dot = dot.filter(|at| *at > 0 && bytes.len() - at <= EXTENSION_MAX_BYTES);
-        let (stem, end) = bytes.split_at(dot.unwrap_or(bytes.len()));
+        let dot = dot.filter(|at| *at > 0 && bytes.len() - at <= MAX_EXTENSION_BYTES);
+        let (stem, extension) = bytes.split_at(dot.unwrap_or(bytes.len()));
         let text = std::str::from_utf8(bytes).ok();
-        let mut len = stem.len().min(NAME_MAX_BYTES.saturating_sub(middle.len() + end.len()));
+        let mut len = stem.len().min(MAX_NAME_BYTES.saturating_sub(infix.len() + extension.len()));
         // Cutting a character in half would make the name invalid UTF-8.
         while text.is_some_and(|text| !text.is_char_boundary(len)) {
             len -= 1;
         }
-        Self::new([&stem[..len], middle.as_bytes(), end].concat())
+        Self::new([&stem[..len], infix.as_bytes(), extension].concat())
     }
 }
 
 fn too_long() -> Error {
-    Error::new(ErrorKind::NameTooLong, format!("name is longer than {NAME_MAX_BYTES} bytes"))
+    Error::new(ErrorKind::NameTooLong, format!("name is longer than {MAX_NAME_BYTES} bytes"))
 }
 
 impl fmt::Display for Name {
@@ -117,7 +118,7 @@ impl<'de> Deserialize<'de> for Name {
     }
 }
 
-/// Reads the bytes of a name in place, because every read of a node reads one.
+/// Deserializes a name without an intermediate buffer, because this happens on every node read.
 struct NameVisitor;
 
 impl<'de> Visitor<'de> for NameVisitor {
@@ -158,8 +159,8 @@ impl DrivePath {
     /// Parses `a/b/c`. Leading, trailing and repeated slashes are ignored.
     ///
     /// # Errors
-    /// `Invalid` if a component is not a valid name (such as `..`) or if there are more than [`DEPTH_MAX`]
-    /// components.
+    /// `Invalid` if a component is not a valid name (such as `..`) or if there are more than
+    /// [`MAX_PATH_DEPTH`] components.
     pub fn parse(path: impl AsRef<[u8]>) -> Result<Self> {
         let names: Vec<Name> = path
             .as_ref()
@@ -167,26 +168,26 @@ impl DrivePath {
             .filter(|c| !c.is_empty())
             .map(Name::new)
             .collect::<Result<_>>()?;
-        if names.len() > DEPTH_MAX {
-            return Err(Error::invalid(format!("path has more than {DEPTH_MAX} components")));
+        if names.len() > MAX_PATH_DEPTH {
+            return Err(Error::invalid(format!("path has more than {MAX_PATH_DEPTH} components")));
         }
         Ok(DrivePath(names))
     }
 
-    /// Parses what [`DrivePath::to_text`] returns.
+    /// Parses the output of [`DrivePath::to_text`].
     ///
     /// # Errors
     /// Same as [`DrivePath::parse`].
     pub fn from_text(text: &str) -> Result<Self> {
-        Self::parse(name_text::decoded(text))
+        Self::parse(name_text::decode(text))
     }
 
-    /// Returns the path as a text that loses no byte, without a slash at its start.
+    /// Returns the lossless text encoding of the path, without a leading slash.
     pub fn to_text(&self) -> String {
         self.0.iter().map(Name::to_text).collect::<Vec<_>>().join("/")
     }
 
-    /// Returns the names from the top down.
+    /// Returns the components of the path, starting at the root.
     pub fn names(&self) -> &[Name] {
         &self.0
     }
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_names_are_refused() {
+    fn invalid_names_are_rejected() {
         for bad in [&b""[..], b".", b"..", b"a/b", b"a\0", &[b'x'; 256]] {
             assert!(Name::new(bad).is_err(), "{bad:?}");
         }
@@ -245,7 +246,7 @@ mod tests {
     #[test]
     fn labels_come_before_the_extension() {
         let long = "ü".repeat(127);
-        for (name, labelled) in [
+        for (name, labeled) in [
             ("a.txt", "a (2).txt".to_owned()),
             ("a.tar.gz", "a.tar (2).gz".to_owned()),
             (".profile", ".profile (2)".to_owned()),
@@ -253,25 +254,25 @@ mod tests {
             (long.as_str(), format!("{} (2)", "ü".repeat(125))),
         ] {
             let name = Name::new(name).expect("the name is valid");
-            assert_eq!(name.labelled("2").expect("the name is valid").to_string(), labelled);
+            assert_eq!(name.with_label("2").expect("the name is valid").to_string(), labeled);
         }
     }
 
     #[test]
     fn long_names_keep_their_extension() {
-        let letters = "写真".repeat(100);
+        let characters = "写真".repeat(100);
         let expected = format!("{}写.jpeg", "写真".repeat(41));
-        let name = Name::shortened(&format!("{letters}.jpeg")).expect("the name is valid");
+        let name = Name::truncated(&format!("{characters}.jpeg")).expect("the name is valid");
         assert_eq!(name.to_string(), expected);
-        assert_eq!(Name::shortened(&letters).expect("the name is valid").as_bytes().len(), 255);
-        assert_eq!(Name::shortened("a.txt").expect("the name is valid").to_string(), "a.txt");
+        assert_eq!(Name::truncated(&characters).expect("the name is valid").as_bytes().len(), 255);
+        assert_eq!(Name::truncated("a.txt").expect("the name is valid").to_string(), "a.txt");
         for bad in ["", "..", "a\0"] {
-            assert!(Name::shortened(bad).is_err(), "{bad:?}");
+            assert!(Name::truncated(bad).is_err(), "{bad:?}");
         }
     }
 
     #[test]
-    fn paths_with_dot_dot_are_refused() {
+    fn paths_with_dot_dot_are_rejected() {
         assert!(DrivePath::parse("a/../b").is_err());
         assert_eq!(DrivePath::parse("//a///b/").expect("the path is valid").to_string(), "/a/b");
         assert!(DrivePath::parse("").expect("the path is valid").is_root());

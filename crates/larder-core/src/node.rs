@@ -1,14 +1,14 @@
 //! Nodes (inodes): files, folders, symlinks and special files with their attributes.
 
-use crate::{Head, Name, NodeId, Timestamp};
+use crate::{ManifestRoot, Name, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The maximum size of an extended attribute's value. Source: XATTR_SIZE_MAX of limits.h, xattr(7).
-pub const XATTR_MAX_BYTES: usize = 65_536;
-/// The maximum length of an extended attribute's name. The longest is `dav.{NAMESPACE}LOCAL`, a WebDAV
-/// property whose namespace and local name take 1024 bytes. Mounts list and accept names of up to 255 bytes
-/// only.
-pub const XATTR_NAME_MAX_BYTES: usize = 1030;
+pub const MAX_XATTR_BYTES: usize = 65_536;
+/// The maximum length of an extended attribute's name. The longest names are those of WebDAV properties,
+/// `dav.{NAMESPACE}LOCAL`, where the namespace and the local name together may take 1024 bytes. Mounts list
+/// and accept only names of up to 255 bytes.
+pub const MAX_XATTR_NAME_BYTES: usize = 1030;
 
 /// The type of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,24 +34,24 @@ pub enum NodeKind {
 pub enum NodeContent {
     /// No content: folders, FIFOs and sockets.
     None,
-    /// The manifest head of a regular file.
-    File(Head),
+    /// The manifest root of a regular file.
+    File(ManifestRoot),
     /// The target of a symlink, 1 to 4095 bytes.
     Target(Vec<u8>),
     /// The device number of a device node.
     Device(u32),
 }
 
-/// Each purge makes the creation time of a node one nanosecond later. A larger difference than this was set
-/// by a client.
-const PURGES_MAX_NS: i64 = 1_000_000;
+/// A purge is signaled by advancing a node's creation time by one nanosecond. If the creation time has
+/// advanced by this much or more, the change is assumed to come from a client setting the time instead.
+const MAX_PURGE_OFFSET_NS: i64 = 1_000_000;
 
 /// A file, folder, symlink or special file in its last committed state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// Stable id.
     pub id: NodeId,
-    /// Never changes.
+    /// The type of the node, which never changes.
     pub kind: NodeKind,
     /// Permission bits with set-id and sticky bits, mask 0o7777. Source: inode(7).
     pub mode: u16,
@@ -72,13 +72,13 @@ pub struct Node {
     pub ctime: Timestamp,
     /// Time of creation.
     pub btime: Timestamp,
-    /// The folder that contains it. A node with several hard links has the folder of the newest one here.
+    /// The parent folder. For a node with several hard links, this is the folder of the newest link.
     pub parent: NodeId,
-    /// Its name in `parent`. `None` for the root of a project, and for a node with several hard links after
-    /// the newest one was removed.
+    /// The node's name in `parent`. `None` for a project root, and for a hard-linked node whose newest link
+    /// has been removed.
     pub name: Option<Name>,
-    /// True until the mount that creates the file closes or syncs it for the first time. Other doors do not
-    /// see a draft, and a crash removes it.
+    /// True until the mount that created the file first closes or syncs it. A draft is invisible to other
+    /// frontends and does not survive a crash.
     pub draft: bool,
     /// The part that depends on `kind`.
     pub content: NodeContent,
@@ -95,23 +95,23 @@ impl Node {
         self.kind == NodeKind::File
     }
 
-    /// Returns the node as it comes back after a purge has deleted it, or a part of its contents: created one
-    /// nanosecond later.
+    /// Returns the node with its creation time advanced by one nanosecond. This marks a node that reappears
+    /// after a purge has deleted it or some of its contents.
     #[must_use]
-    pub fn created_again(self) -> Self {
+    pub fn with_purge_marker(self) -> Self {
         Self { btime: Timestamp(self.btime.0.saturating_add(1)), ..self }
     }
 
-    /// Returns true if a purge has deleted the node, or a part of its contents, since it was in the state
-    /// `before`. Everything that was known of the node and of the nodes below it is then outdated.
+    /// Returns true if a purge has deleted the node or some of its contents since the state `before`. If so,
+    /// everything known about the node and its descendants is stale.
     pub fn was_purged_since(&self, before: &Self) -> bool {
-        (1..PURGES_MAX_NS).contains(&self.btime.0.saturating_sub(before.btime.0))
+        (1..MAX_PURGE_OFFSET_NS).contains(&self.btime.0.saturating_sub(before.btime.0))
     }
 
-    /// Returns the head of the file's manifest, or `None` if this is not a regular file.
-    pub fn head(&self) -> Option<&Head> {
+    /// Returns the file's manifest root, or `None` if this is not a regular file.
+    pub fn manifest_root(&self) -> Option<&ManifestRoot> {
         match &self.content {
-            NodeContent::File(head) => Some(head),
+            NodeContent::File(manifest_root) => Some(manifest_root),
             _ => None,
         }
     }
@@ -119,7 +119,7 @@ impl Node {
     /// Returns the size in bytes as stat(2) reports it.
     pub fn size_bytes(&self) -> u64 {
         match &self.content {
-            NodeContent::File(head) => head.size_bytes,
+            NodeContent::File(root) => root.size_bytes,
             NodeContent::Target(target) => target.len() as u64,
             NodeContent::None | NodeContent::Device(_) => 0,
         }
@@ -133,8 +133,8 @@ pub struct NodeWithXattrs {
     pub node: Node,
     /// Its extended attributes.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The names of others, whose values are damaged at the server. A device keeps the values that it has.
-    /// Never stored.
+    /// The names of further extended attributes whose values are corrupt on the server. A device keeps its
+    /// own values for these. This field is never persisted.
     #[serde(skip)]
     pub damaged: Vec<Vec<u8>>,
 }
@@ -146,8 +146,8 @@ impl NodeWithXattrs {
     }
 }
 
-/// Attributes to set; `None` leaves one unchanged. The version grows and ctime becomes the time of
-/// the commit.
+/// Attributes to set on a node. `None` leaves an attribute unchanged. Setting attributes increments the
+/// version and sets ctime to the commit time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attrs {
     /// Permission bits, 0o7777.
@@ -166,14 +166,14 @@ pub struct Attrs {
 
 impl Attrs {
     /// Returns true if `node` already has all the attributes that are set here.
-    pub fn are_of(&self, node: &Node) -> bool {
-        let mut given = node.clone();
-        self.set_on(&mut given);
-        given == *node
+    pub fn matches(&self, node: &Node) -> bool {
+        let mut updated = node.clone();
+        self.apply_to(&mut updated);
+        updated == *node
     }
 
-    /// Adds the attributes of a later change.
-    pub fn add(&mut self, later: &Attrs) {
+    /// Merges in a later change, whose attributes take precedence.
+    pub fn merge(&mut self, later: &Attrs) {
         self.mode = later.mode.or(self.mode);
         self.uid = later.uid.or(self.uid);
         self.gid = later.gid.or(self.gid);
@@ -183,7 +183,7 @@ impl Attrs {
     }
 
     /// Sets these attributes on `node`.
-    pub fn set_on(&self, node: &mut Node) {
+    pub fn apply_to(&self, node: &mut Node) {
         node.mode = self.mode.unwrap_or(node.mode);
         node.uid = self.uid.unwrap_or(node.uid);
         node.gid = self.gid.unwrap_or(node.gid);

@@ -1,7 +1,7 @@
-//! Lists the extents of files of any length with little memory. A repeated page is listed once, so a walk
-//! does not show positions in the file: [`ManifestCursor`](crate::ManifestCursor) finds these.
+//! Enumerates the extents of arbitrarily large files with little memory. A repeated page is visited only
+//! once, so a walk cannot report file offsets. Use [`ManifestCursor`](crate::ManifestCursor) for those.
 
-use crate::manifest::{self, Extent, Head};
+use crate::manifest::{self, Extent, ManifestRoot};
 use crate::{ChunkId, Result, stop};
 use bytes::Bytes;
 use std::collections::HashSet;
@@ -15,20 +15,20 @@ use std::collections::HashSet;
 /// use larder_core::{ChunkId, Manifest, PageWalk};
 /// use std::collections::HashMap;
 ///
-/// // 100 chunks of 1000 bytes: too many for the head, so they are listed in a page.
+/// // 100 chunks of 1000 bytes: too many for the root, so they are listed in a page.
 /// let mut manifest = Manifest::default();
 /// for number in 0..100u8 {
 ///     manifest.push(ChunkId::from_body(&[number]), 1000);
 /// }
 /// let mut pages = HashMap::new();
-/// let head = manifest.to_head(|id, page| {
+/// let root = manifest.to_root(|id, page| {
 ///     pages.insert(id, Bytes::copy_from_slice(page));
 ///     Ok(())
 /// })?;
 ///
 /// let mut chunks = 0;
 /// let read = |page: &ChunkId| Ok(pages.get(page).cloned());
-/// PageWalk::default().visit(&head, read, |extents, levels| {
+/// PageWalk::default().visit(&root, read, |extents, levels| {
 ///     chunks += if levels == 0 { extents.len() } else { 0 };
 ///     Ok(true)
 /// })?;
@@ -37,56 +37,55 @@ use std::collections::HashSet;
 /// ```
 #[derive(Debug, Default)]
 pub struct PageWalk {
-    /// The pages that are not read any more, with their levels: pages of level 1 list chunks.
+    /// Pages already visited or skipped, with their levels. A level 1 page lists chunks.
     seen: HashSet<(ChunkId, u8)>,
 }
 
 impl PageWalk {
-    /// Leaves out a page of this level, and everything that it lists.
+    /// Excludes the page at `level`, and everything below it, from the walk.
     pub fn skip(&mut self, page: ChunkId, level: u8) {
         self.seen.insert((page, level));
     }
 
-    /// Calls `visit` with the extents of the head and of each page that was not visited before, in the order
-    /// of the file, and with the number of page levels below them. At 0, they are chunks and holes. Ends if
-    /// `visit` returns false.
+    /// Calls `visit` with the extents of the manifest root and of each page not yet visited, in file order.
+    /// The second argument is the number of page levels below the extents, where 0 means that they are chunks
+    /// and holes. The walk stops when `visit` returns false.
     ///
-    /// `read` returns the plain bytes of a page, or `None` to leave it out. One page of each level is kept in
-    /// memory.
+    /// `read` returns the raw bytes of a page, or `None` to skip it. One page per level is kept in memory.
     ///
     /// # Errors
-    /// Errors of `read` and `visit`; `Corrupt` for an invalid manifest; `Unavailable` if the work of this
-    /// thread was cancelled ([`stop::check`]).
+    /// Any error from `read` or `visit`; `Corrupt` if the manifest is invalid; `Unavailable` if this thread's
+    /// work was canceled ([`stop::check`]).
     pub fn visit(
         &mut self,
-        head: &Head,
+        root: &ManifestRoot,
         mut read: impl FnMut(&ChunkId) -> Result<Option<Bytes>>,
         mut visit: impl FnMut(&[Extent], u8) -> Result<bool>,
     ) -> Result<()> {
-        head.check()?;
-        // The next page comes last.
-        let mut next = Vec::new();
-        let mut goes_on = visit(&head.extents, head.depth)?;
-        self.add(&head.extents, head.depth, &mut next);
-        while let Some((page, level)) = next.pop().filter(|_| goes_on) {
+        root.check()?;
+        // A stack of pages still to visit.
+        let mut stack = Vec::new();
+        let mut should_continue = visit(&root.extents, root.depth)?;
+        self.push_unvisited(&root.extents, root.depth, &mut stack);
+        while let Some((page, level)) = stack.pop().filter(|_| should_continue) {
             stop::check()?;
-            // It may be listed several times.
+            // The same page may be referenced more than once.
             if !self.seen.insert((page.id, level)) {
                 continue;
             }
             let Some(body) = read(&page.id)? else { continue };
             let extents = manifest::decode_page(&body, page.len_bytes)?;
-            goes_on = visit(&extents, level - 1)?;
-            self.add(&extents, level - 1, &mut next);
+            should_continue = visit(&extents, level - 1)?;
+            self.push_unvisited(&extents, level - 1, &mut stack);
         }
         Ok(())
     }
 
-    /// Adds those of `extents` that are new pages to `next`.
-    fn add(&self, extents: &[Extent], level: u8, next: &mut Vec<(Extent, u8)>) {
+    /// Pushes the unvisited pages among `extents` onto `stack`.
+    fn push_unvisited(&self, extents: &[Extent], level: u8, stack: &mut Vec<(Extent, u8)>) {
         if level > 0 {
-            let new = |page: &&Extent| !page.id.is_hole() && !self.seen.contains(&(page.id, level));
-            next.extend(extents.iter().rev().filter(new).map(|page| (*page, level)));
+            let is_unvisited = |page: &&Extent| !page.id.is_hole() && !self.seen.contains(&(page.id, level));
+            stack.extend(extents.iter().rev().filter(is_unvisited).map(|page| (*page, level)));
         }
     }
 }
@@ -102,7 +101,7 @@ mod tests {
     type Pages = HashMap<ChunkId, Bytes>;
 
     /// Returns the chunks that a walk lists.
-    fn listed(walk: &mut PageWalk, head: &Head, pages: &Pages) -> Vec<Extent> {
+    fn walk_chunks(walk: &mut PageWalk, root: &ManifestRoot, pages: &Pages) -> Vec<Extent> {
         let mut chunks = Vec::new();
         let read = |page: &ChunkId| Ok(pages.get(page).cloned());
         let visit = |extents: &[Extent], levels: u8| {
@@ -111,22 +110,22 @@ mod tests {
             }
             Ok(true)
         };
-        walk.visit(head, read, visit).expect("the manifest is valid");
+        walk.visit(root, read, visit).expect("the manifest is valid");
         chunks
     }
 
     #[test]
     fn all_extents_are_listed_in_order() {
         for chunks in [0, 1, 64, 65, 1025, 70_000] {
-            let (head, manifest, mut pages) = file(chunks);
-            assert_eq!(listed(&mut PageWalk::default(), &head, &pages), manifest.extents(), "{chunks}");
-            if let Some(first) = head.extents.first().filter(|_| head.depth == 1) {
+            let (root, manifest, mut pages) = file(chunks);
+            assert_eq!(walk_chunks(&mut PageWalk::default(), &root, &pages), manifest.extents(), "{chunks}");
+            if let Some(first) = root.extents.first().filter(|_| root.depth == 1) {
                 let rest = &manifest.extents()[PAGE_EXTENTS.min(chunks as usize)..];
                 let mut walk = PageWalk::default();
                 walk.skip(first.id, 1);
-                assert_eq!(listed(&mut walk, &head, &pages), rest);
+                assert_eq!(walk_chunks(&mut walk, &root, &pages), rest);
                 pages.remove(&first.id);
-                assert_eq!(listed(&mut PageWalk::default(), &head, &pages), rest);
+                assert_eq!(walk_chunks(&mut PageWalk::default(), &root, &pages), rest);
             }
         }
     }
@@ -142,24 +141,25 @@ mod tests {
             pages.insert(repeated.id, body);
         }
         let size_bytes = repeated.len_bytes * 2;
-        let head = Head { size_bytes, allocated_bytes: size_bytes, depth: 3, extents: vec![repeated; 2] };
-        assert_eq!(listed(&mut PageWalk::default(), &head, &pages).len(), PAGE_EXTENTS);
+        let root =
+            ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 3, extents: vec![repeated; 2] };
+        assert_eq!(walk_chunks(&mut PageWalk::default(), &root, &pages).len(), PAGE_EXTENTS);
     }
 
     #[test]
-    fn a_cancelled_walk_reads_no_more() {
-        let (head, _, pages) = file(3000);
+    fn cancellation_stops_the_walk() {
+        let (root, _, pages) = file(3000);
         let stop = Stop::new();
         let mut read = 0;
-        let walked = stop.during(|| {
+        let result = stop.scope(|| {
             let read = |page: &ChunkId| {
                 read += 1;
                 stop.set();
                 Ok(pages.get(page).cloned())
             };
-            PageWalk::default().visit(&head, read, |_, _| Ok(true))
+            PageWalk::default().visit(&root, read, |_, _| Ok(true))
         });
-        assert_eq!(walked.map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
+        assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
         assert_eq!(read, 1);
     }
 }

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// The number of uses of each key. A key that is not in use takes no memory.
+/// A reference count per key. Keys with a count of zero are not stored.
 #[derive(Debug)]
 pub struct RefCounts<K>(HashMap<K, usize>);
 
@@ -15,12 +15,12 @@ impl<K> Default for RefCounts<K> {
 }
 
 impl<K: Eq + Hash> RefCounts<K> {
-    /// Adds a use of `key`.
+    /// Increments the count of `key`.
     pub fn add(&mut self, key: K) {
         *self.0.entry(key).or_default() += 1;
     }
 
-    /// Removes a use of `key`. Does nothing if the key is not in use.
+    /// Decrements the count of `key`. Does nothing if the count is zero.
     pub fn remove<Q: Eq + Hash + ?Sized>(&mut self, key: &Q)
     where
         K: Borrow<Q>,
@@ -33,7 +33,7 @@ impl<K: Eq + Hash> RefCounts<K> {
         }
     }
 
-    /// Returns the number of uses of `key`.
+    /// Returns the count of `key`.
     pub fn count<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> usize
     where
         K: Borrow<Q>,
@@ -49,7 +49,7 @@ impl<K: Eq + Hash> RefCounts<K> {
         self.0.contains_key(key)
     }
 
-    /// Returns true if no key is counted.
+    /// Returns true if no key is in use.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -59,7 +59,7 @@ impl<K: Eq + Hash> RefCounts<K> {
         self.0.keys()
     }
 
-    /// Removes all uses of all keys.
+    /// Resets all counts to zero.
     pub fn clear(&mut self) {
         self.0.clear();
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_in_use_until_its_last_use_ends() {
+    fn key_is_removed_when_its_count_reaches_zero() {
         let mut counts = RefCounts::default();
         counts.add("a".to_owned());
         counts.add("a".to_owned());

@@ -1,14 +1,16 @@
-//! Steps of changes that a device makes: the new state and the state that the device started from.
+//! The individual steps of a device's changes. A step records both the new state and the state the device
+//! started from.
 //!
-//! Steps name nodes by id, so that they keep their meaning when the server's tree changes. If a precondition
-//! fails, the server refuses the whole entry, and the device resolves the conflict.
+//! Steps refer to nodes by id, so they keep their meaning when the server's tree changes. If a precondition
+//! fails, the server rejects the whole entry and the device resolves the conflict.
 
-use crate::{Attrs, Head, Name, NodeContent, NodeId, NodeWithXattrs, Timestamp};
+use crate::{Attrs, ManifestRoot, Name, NodeContent, NodeId, NodeWithXattrs, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The most bytes of extended attributes, names and values, in one [`OutboxStep::Create`]. The others
-/// follow one by one, so that an entry stays below the server's request limit, even as base64.
-pub const CREATE_XATTRS_BYTES: usize = 1 << 20;
+/// The maximum total size of the extended attribute names and values in one [`OutboxStep::Create`]. Further
+/// attributes are sent separately, so that an entry stays below the server's request size limit even when
+/// encoded as base64.
+pub const MAX_CREATE_XATTRS_BYTES: usize = 1 << 20;
 
 /// A folder and a name in it.
 pub type Location = (NodeId, Name);
@@ -23,14 +25,14 @@ pub enum OutboxStep {
         /// The node; the server sets its link count, version and ctime.
         node: Box<NodeWithXattrs>,
     },
-    /// Gives a file new content.
+    /// Replaces a file's content.
     Content {
         /// The file.
         node: NodeId,
         /// The expected previous content; `None` accepts any.
-        was: Option<Head>,
-        /// The new content.
-        head: Head,
+        was: Option<ManifestRoot>,
+        /// The manifest root of the new content.
+        head: ManifestRoot,
         /// The new mtime.
         mtime: Timestamp,
     },
@@ -50,7 +52,7 @@ pub enum OutboxStep {
         /// The value; `None` removes the attribute.
         value: Option<Vec<u8>>,
     },
-    /// Adds a name to a node.
+    /// Adds a hard link to a node.
     Link {
         /// The node.
         node: NodeId,
@@ -61,37 +63,36 @@ pub enum OutboxStep {
     Unlink {
         /// The name.
         at: Location,
-        /// The node that the name must lead to.
+        /// The node that the name must refer to.
         node: NodeId,
         /// The expected content of the file, if this is its last name.
-        was: Option<Head>,
-        /// The nodes that may be removed.
+        was: Option<ManifestRoot>,
+        /// Which kinds of node may be removed.
         what: Removal,
     },
     /// Renames a node.
     Rename {
-        /// The node that `from` must lead to.
+        /// The node that `from` must refer to.
         node: NodeId,
         /// The current name.
         from: Location,
         /// The new name.
         to: Location,
-        /// The node that `to` must lead to, and the expected content of that file; with `None` the
-        /// name must be free.
-        over: Option<(NodeId, Option<Head>)>,
+        /// The node that `to` must refer to, and its expected content. If `None`, the name must be unused.
+        over: Option<(NodeId, Option<ManifestRoot>)>,
     },
     /// Swaps two names.
     Exchange {
-        /// One name, and the node that it must lead to.
+        /// The first name and the node it must refer to.
         a: (Location, NodeId),
-        /// The other.
+        /// The second name and the node it must refer to.
         b: (Location, NodeId),
     },
-    /// Restores a node under a name, if it is deleted.
+    /// Restores a node if it is deleted.
     Undelete {
         /// The node.
         node: NodeId,
-        /// The name that it gets.
+        /// The name to restore it under.
         to: Location,
     },
 }
@@ -103,22 +104,22 @@ pub enum Removal {
     File,
     /// An empty folder.
     Folder,
-    /// Anything, folders with their contents.
+    /// Any node. Folders are removed recursively.
     Tree,
 }
 
 /// The names and nodes that a step may change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
-    /// Names.
+    /// The names that the step may add or remove.
     pub names: Vec<Location>,
-    /// Nodes, including the folders of the names.
+    /// Nodes, including the parent folders of `names`.
     pub nodes: Vec<NodeId>,
 }
 
 impl OutboxStep {
     /// Returns the names and nodes that the step may change.
-    pub fn touches(&self) -> Touched {
+    pub fn touched(&self) -> Touched {
         let (names, mut nodes) = match self {
             OutboxStep::Create { at, node } => (vec![at], vec![node.node.id]),
             OutboxStep::Content { node, .. }
@@ -133,7 +134,7 @@ impl OutboxStep {
             }
             OutboxStep::Exchange { a, b } => (vec![&a.0, &b.0], vec![a.1, b.1]),
         };
-        nodes.extend(names.iter().map(|spot| spot.0));
+        nodes.extend(names.iter().map(|location| location.0));
         nodes.sort_unstable();
         nodes.dedup();
         Touched { names: names.into_iter().cloned().collect(), nodes }
@@ -151,7 +152,7 @@ impl OutboxStep {
     }
 
     /// Returns the file whose last name the step removes.
-    pub fn removes(&self) -> Option<NodeId> {
+    pub fn removed_file(&self) -> Option<NodeId> {
         match self {
             OutboxStep::Unlink { node, was: Some(_), .. } => Some(*node),
             OutboxStep::Rename { over: Some((node, Some(_))), .. } => Some(*node),
@@ -160,7 +161,7 @@ impl OutboxStep {
     }
 
     /// Sets the expected content of the file whose last name the step removes; `None` accepts any.
-    pub fn expect_removed(&mut self, content: Option<Head>) {
+    pub fn set_expected_removed_content(&mut self, content: Option<ManifestRoot>) {
         match self {
             OutboxStep::Unlink { was, .. } | OutboxStep::Rename { over: Some((_, was)), .. } => {
                 *was = content
@@ -169,7 +170,7 @@ impl OutboxStep {
         }
     }
 
-    /// Returns the names in the step, for rewriting.
+    /// Returns mutable references to the locations in the step.
     pub fn locations_mut(&mut self) -> Vec<&mut Location> {
         match self {
             OutboxStep::Content { .. } | OutboxStep::Attrs { .. } | OutboxStep::Xattr { .. } => vec![],
@@ -182,62 +183,65 @@ impl OutboxStep {
         }
     }
 
-    /// Returns true if the step creates a node that had another name on the device at first. The description
-    /// of the node keeps that name.
+    /// Returns true if the step creates a node that was renamed on the device after its creation. The
+    /// embedded node still has the original name.
     pub fn is_renamed_creation(&self) -> bool {
         let OutboxStep::Create { at, node } = self else { return false };
         (node.node.parent, node.node.name.as_ref()) != (at.0, Some(&at.1))
     }
 
     /// Returns the content that the step sets.
-    pub fn head(&self) -> Option<&Head> {
+    pub fn manifest_root(&self) -> Option<&ManifestRoot> {
         match self {
-            OutboxStep::Create { node, .. } => node.node.head(),
-            OutboxStep::Content { head, .. } => Some(head),
+            OutboxStep::Create { node, .. } => node.node.manifest_root(),
+            OutboxStep::Content { head: manifest_root, .. } => Some(manifest_root),
             _ => None,
         }
     }
 
-    /// Returns the content that the step sets, for changing it.
-    pub fn head_mut(&mut self) -> Option<&mut Head> {
+    /// Returns a mutable reference to the content that the step sets.
+    pub fn manifest_root_mut(&mut self) -> Option<&mut ManifestRoot> {
         match self {
             OutboxStep::Create { node, .. } => match &mut node.node.content {
-                NodeContent::File(head) => Some(head),
+                NodeContent::File(manifest_root) => Some(manifest_root),
                 _ => None,
             },
-            OutboxStep::Content { head, .. } => Some(head),
+            OutboxStep::Content { head: manifest_root, .. } => Some(manifest_root),
             _ => None,
         }
     }
 
     /// Coalesces a later step about the same node into this one. Returns false if one step cannot express
     /// both.
-    pub fn coalesce(&mut self, more: &OutboxStep) -> bool {
-        match (self, more) {
-            (OutboxStep::Content { head, mtime, .. }, OutboxStep::Content { head: new, mtime: time, .. }) => {
-                (*head, *mtime) = (new.clone(), *time);
+    pub fn coalesce(&mut self, later: &OutboxStep) -> bool {
+        match (self, later) {
+            (
+                OutboxStep::Content { head: manifest_root, mtime, .. },
+                OutboxStep::Content { head: new_root, mtime: new_mtime, .. },
+            ) => {
+                (*manifest_root, *mtime) = (new_root.clone(), *new_mtime);
                 true
             }
-            (OutboxStep::Create { node, .. }, OutboxStep::Content { head, mtime, .. }) => {
-                node.node.content = NodeContent::File(head.clone());
+            (OutboxStep::Create { node, .. }, OutboxStep::Content { head: manifest_root, mtime, .. }) => {
+                node.node.content = NodeContent::File(manifest_root.clone());
                 node.node.mtime = *mtime;
                 true
             }
             (OutboxStep::Create { node, .. }, OutboxStep::Attrs { attrs, .. }) => {
-                attrs.set_on(&mut node.node);
+                attrs.apply_to(&mut node.node);
                 true
             }
-            (OutboxStep::Attrs { attrs, .. }, OutboxStep::Attrs { attrs: more, .. }) => {
-                attrs.add(more);
+            (OutboxStep::Attrs { attrs, .. }, OutboxStep::Attrs { attrs: later, .. }) => {
+                attrs.merge(later);
                 true
             }
             (OutboxStep::Create { node, .. }, OutboxStep::Xattr { name, value, .. }) => {
-                let others = node.xattrs.iter().filter(|(kept, _)| kept != name);
+                let others = node.xattrs.iter().filter(|(existing, _)| existing != name);
                 let bytes: usize = others.map(|(name, value)| name.len() + value.len()).sum();
-                if bytes + name.len() + value.as_ref().map_or(0, Vec::len) > CREATE_XATTRS_BYTES {
+                if bytes + name.len() + value.as_ref().map_or(0, Vec::len) > MAX_CREATE_XATTRS_BYTES {
                     return false;
                 }
-                node.xattrs.retain(|(kept, _)| kept != name);
+                node.xattrs.retain(|(existing, _)| existing != name);
                 node.xattrs.extend(value.clone().map(|value| (name.clone(), value)));
                 true
             }

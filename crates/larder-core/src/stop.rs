@@ -1,11 +1,10 @@
 //! Cooperative cancellation of blocking work.
 //!
-//! The code that starts work on a thread runs it inside [`Stop::during`], and sets the flag when the result
-//! is no longer needed. Long loops call [`check`] between steps. A loop inside a commit must not call it,
-//! because a commit is atomic. Threads that never ran inside [`Stop::during`], such as those of a mount, are
-//! never cancelled.
+//! The code that starts work on a thread runs it inside [`Stop::scope`] and sets the flag when the result is
+//! no longer needed. Long loops call [`check`] between steps. A loop inside a commit must not do so, because
+//! commits are atomic. Work outside [`Stop::scope`], such as that of a mount's threads, is never canceled.
 //!
-//! Work that a client would begin again with its next request uses [`finish`].
+//! Use [`finish`] for work that a client's retry would otherwise restart from scratch.
 
 use crate::{Error, ErrorKind, Result};
 use std::cell::RefCell;
@@ -14,18 +13,18 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 thread_local! {
-    /// The work that this thread runs now.
-    static CURRENT: RefCell<Option<Work>> = const { RefCell::new(None) };
+    /// The work currently running on this thread.
+    static CURRENT: RefCell<Option<WorkContext>> = const { RefCell::new(None) };
 }
 
 #[derive(Clone)]
-struct Work {
+struct WorkContext {
     stop: Stop,
-    /// It runs inside [`finish`].
+    /// True inside [`finish`].
     is_finishing: bool,
 }
 
-impl Work {
+impl WorkContext {
     fn is_cancelled(&self) -> bool {
         self.stop.is_set() && !(self.is_finishing && self.stop.may_finish())
     }
@@ -38,12 +37,12 @@ pub struct Stop(Arc<StopState>);
 #[derive(Default)]
 struct StopState {
     is_set: AtomicBool,
-    /// Held from a look at the flag until the pause begins, so that no pause misses its end.
-    pausing: Mutex<()>,
-    was_set: Condvar,
-    /// The calls of [`step`] so far.
+    /// Held from checking the flag until the wait begins, so that a wakeup cannot be lost.
+    pause_lock: Mutex<()>,
+    wakeup: Condvar,
+    /// The number of calls to [`step`] so far.
     steps: AtomicU64,
-    /// Returns true if cancelled work may go on inside [`finish`]. `None` if it always may.
+    /// Decides whether canceled work may continue inside [`finish`]. `None` means that it always may.
     may_finish: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -53,23 +52,24 @@ impl Stop {
         Self::default()
     }
 
-    /// Creates a flag for work that may [`finish`] while `may_finish` returns true. Each [`check`] of
-    /// cancelled work calls it there. It may block, which pauses the work.
+    /// Creates a flag whose work may continue inside [`finish`] as long as `may_finish` returns true. After
+    /// cancellation, each [`check`] inside `finish` calls `may_finish`, which may block in order to pause the
+    /// work.
     pub fn with_finish(may_finish: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(StopState { may_finish: Some(Box::new(may_finish)), ..StopState::default() }))
     }
 
-    /// Cancels the work: its next call of [`check`] fails, and its pause ends. A flag cannot be reset.
+    /// Cancels the work. Its next [`check`] fails, and any [`Stop::pause`] returns. The flag cannot be reset.
     pub fn set(&self) {
         self.0.is_set.store(true, Ordering::Release);
-        drop(self.0.pausing.lock());
-        self.0.was_set.notify_all();
+        drop(self.0.pause_lock.lock());
+        self.0.wakeup.notify_all();
     }
 
-    /// Waits for `time`, or until the flag is set. Returns false if it is set.
-    pub fn pause(&self, time: Duration) -> bool {
-        let pausing = self.0.pausing.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(self.0.was_set.wait_timeout_while(pausing, time, |()| !self.is_set()));
+    /// Waits for `duration`, or until the flag is set. Returns false if it is set.
+    pub fn pause(&self, duration: Duration) -> bool {
+        let pause_lock = self.0.pause_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(self.0.wakeup.wait_timeout_while(pause_lock, duration, |()| !self.is_set()));
         !self.is_set()
     }
 
@@ -78,14 +78,14 @@ impl Stop {
         self.0.is_set.load(Ordering::Acquire)
     }
 
-    /// Returns how far the work is: how often it has called [`step`].
+    /// Returns the progress of the work, as the number of calls to [`step`].
     pub fn steps(&self) -> u64 {
         self.0.steps.load(Ordering::Relaxed)
     }
 
     /// Runs `work` on this thread. Until it returns, [`check`] reads this flag.
-    pub fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        run(Work { stop: self.clone(), is_finishing: false }, work)
+    pub fn scope<T>(&self, work: impl FnOnce() -> T) -> T {
+        run_in_context(WorkContext { stop: self.clone(), is_finishing: false }, work)
     }
 
     fn may_finish(&self) -> bool {
@@ -93,41 +93,42 @@ impl Stop {
     }
 }
 
-fn run<T>(now: Work, work: impl FnOnce() -> T) -> T {
-    let before = CURRENT.replace(Some(now));
-    let _previous = PreviousWork(before);
+fn run_in_context<T>(context: WorkContext, work: impl FnOnce() -> T) -> T {
+    let previous_context = CURRENT.replace(Some(context));
+    let _previous = RestoreOnDrop(previous_context);
     work()
 }
 
-/// Restores the previous work of the thread when dropped, even if the present one panicked.
-struct PreviousWork(Option<Work>);
+/// Restores the thread's previous work on drop, even if the current work panicked.
+struct RestoreOnDrop(Option<WorkContext>);
 
-impl Drop for PreviousWork {
+impl Drop for RestoreOnDrop {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
 }
 
-/// Runs a part of the work of this thread that goes on although it was cancelled. Use it for what can take
-/// longer than a client waits: otherwise, each repeated request would begin again and never end. The work may
-/// pause for long ([`Stop::with_finish`]), so it must not hold a lock for which other users wait.
+/// Runs `work` so that it continues even if this thread's work is canceled. Use this for operations that can
+/// outlast a client's timeout, where each retry would otherwise start over and never complete. The work may
+/// be paused for a long time (see [`Stop::with_finish`]), so it must not hold a lock that other users wait
+/// for.
 pub fn finish<T>(work: impl FnOnce() -> T) -> T {
     match CURRENT.with_borrow(Option::clone) {
-        Some(Work { stop, .. }) => run(Work { stop, is_finishing: true }, work),
+        Some(WorkContext { stop, .. }) => run_in_context(WorkContext { stop, is_finishing: true }, work),
         None => work(),
     }
 }
 
-/// Checks whether the work of this thread was cancelled. Takes a few nanoseconds.
+/// Checks whether this thread's work has been canceled. Takes a few nanoseconds.
 ///
 /// # Errors
-/// `Unavailable` if the flag of the work is set, unless it may [`finish`].
+/// `Unavailable` if the flag is set, unless the work is allowed to [`finish`].
 pub fn check() -> Result<()> {
-    let is_cancelled = CURRENT.with_borrow(|current| current.as_ref().is_some_and(Work::is_cancelled));
-    if is_cancelled { Err(Error::new(ErrorKind::Unavailable, "the operation was cancelled")) } else { Ok(()) }
+    let is_cancelled = CURRENT.with_borrow(|current| current.as_ref().is_some_and(WorkContext::is_cancelled));
+    if is_cancelled { Err(Error::new(ErrorKind::Unavailable, "the operation was canceled")) } else { Ok(()) }
 }
 
-/// Counts a file or folder that the work of this thread begins with, for those who watch its progress.
+/// Reports progress: this thread's work is starting on another file or folder.
 ///
 /// # Errors
 /// Same as [`check`].
@@ -145,13 +146,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_its_own_flag_stops_work() {
+    fn work_is_cancelled_only_by_its_own_flag() {
         let outer = Stop::new();
         let inner = Stop::new();
         inner.set();
-        outer.during(|| {
+        outer.scope(|| {
             assert!(check().is_ok());
-            inner.during(|| assert_eq!(check().map_err(|e| e.kind()), Err(ErrorKind::Unavailable)));
+            inner.scope(|| assert_eq!(check().map_err(|e| e.kind()), Err(ErrorKind::Unavailable)));
             assert!(check().is_ok());
             outer.set();
             assert!(check().is_err());
@@ -160,33 +161,33 @@ mod tests {
     }
 
     #[test]
-    fn cancelled_work_is_finished_while_it_may() {
+    fn cancelled_work_may_finish_while_allowed() {
         static MAY_FINISH: AtomicBool = AtomicBool::new(true);
         let stop = Stop::with_finish(|| MAY_FINISH.load(Ordering::Relaxed));
         stop.set();
-        let finishes = || stop.during(|| finish(check)).is_ok();
+        let finishes = || stop.scope(|| finish(check)).is_ok();
         assert!(finishes());
-        assert!(stop.during(check).is_err(), "only what must be finished goes on");
+        assert!(stop.scope(check).is_err(), "only work inside `finish` continues");
         MAY_FINISH.store(false, Ordering::Relaxed);
         assert!(!finishes());
     }
 
     #[test]
-    fn a_pause_ends_with_its_time_or_with_the_flag() {
+    fn pause_returns_on_timeout_or_cancellation() {
         let stop = Stop::new();
         assert!(stop.pause(Duration::from_millis(1)));
         std::thread::scope(|scope| {
             scope.spawn(|| stop.set());
             assert!(!stop.pause(Duration::MAX));
         });
-        assert!(!stop.pause(Duration::MAX), "later pauses do not begin");
+        assert!(!stop.pause(Duration::MAX), "later pauses return immediately");
     }
 
     #[test]
-    fn a_panic_leaves_no_flag_behind() {
+    fn panic_restores_the_previous_flag() {
         let stop = Stop::new();
         stop.set();
-        let work = std::panic::AssertUnwindSafe(|| stop.during(|| panic!("work failed")));
+        let work = std::panic::AssertUnwindSafe(|| stop.scope(|| panic!("work failed")));
         assert!(std::panic::catch_unwind(work).is_err());
         assert!(check().is_ok());
     }

@@ -1,4 +1,4 @@
-//! Timestamps of files, and lengths of time in their unit.
+//! File timestamps, and common durations in nanoseconds.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,13 @@
-//! Cancels calls from another thread, or makes them urgent. Neither can be taken back, so calls that end
-//! separately need handles of their own.
+//! A handle for canceling or prioritizing calls from another thread. Neither action can be undone, so calls
+//! that must be canceled independently need separate handles.
 
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-/// Cancels the calls that use it, present and future ones. Clones share its state.
+/// A cancellation handle. Canceling affects both current and future calls that use the handle. Clones share
+/// the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Cancel(Arc<Signals>);
 
@@ -17,61 +18,61 @@ struct Signals {
 }
 
 impl Cancel {
-    /// Returns a handle that is neither cancelled nor urgent.
+    /// Creates a handle that is neither canceled nor urgent.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Cancels the calls.
+    /// Cancels all calls that use this handle.
     pub fn cancel(&self) {
         self.0.cancelled.set();
     }
 
-    /// Returns true if the calls were cancelled.
+    /// Returns true if the handle has been canceled.
     pub fn is_cancelled(&self) -> bool {
         self.0.cancelled.state.lock().is_set
     }
 
-    /// Gives the calls priority, because an application waits for their data.
-    pub fn hurry(&self) {
+    /// Marks the calls as urgent, because an application is waiting for their data.
+    pub fn mark_urgent(&self) {
         self.0.urgent.set();
     }
 
-    /// Returns true if an application waits for the data of the calls.
+    /// Returns true if an application is waiting for the data of these calls.
     pub fn is_urgent(&self) -> bool {
         self.0.urgent.state.lock().is_set
     }
 
-    /// Returns once the calls are urgent.
-    pub async fn hurried(&self) {
+    /// Waits until the calls are marked as urgent.
+    pub async fn urgent(&self) {
         self.0.urgent.wait().await;
     }
 
-    /// Returns once the calls are cancelled.
+    /// Waits until the handle is canceled.
     pub async fn cancelled(&self) {
         self.0.cancelled.wait().await;
     }
 }
 
-/// Is set once, and then wakes the tasks that wait for it.
+/// A one-shot flag that wakes all waiting tasks when it is set.
 #[derive(Debug, Default)]
 struct Signal {
-    state: Mutex<CancelState>,
+    state: Mutex<SignalState>,
 }
 
 #[derive(Debug, Default)]
-struct CancelState {
+struct SignalState {
     is_set: bool,
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
 impl Signal {
     fn set(&self) {
         let mut state = self.state.lock();
         state.is_set = true;
-        let waiting = std::mem::take(&mut state.waiting);
+        let wakers = std::mem::take(&mut state.wakers);
         drop(state);
-        waiting.into_iter().for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
     }
 
     async fn wait(&self) {
@@ -80,8 +81,8 @@ impl Signal {
             if state.is_set {
                 return Poll::Ready(());
             }
-            if !state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
-                state.waiting.push(context.waker().clone());
+            if !state.wakers.iter().any(|waker| waker.will_wake(context.waker())) {
+                state.wakers.push(context.waker().clone());
             }
             Poll::Pending
         })
@@ -116,11 +117,11 @@ mod tests {
         for _ in 0..3 {
             assert!(cancelled.as_mut().poll(&mut context).is_pending());
         }
-        cancel.hurry();
-        assert!(cancelled.as_mut().poll(&mut context).is_pending(), "urgent calls go on");
+        cancel.mark_urgent();
+        assert!(cancelled.as_mut().poll(&mut context).is_pending(), "urgent calls continue");
         cancel.cancel();
         assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
         assert!(cancelled.as_mut().poll(&mut context).is_ready());
-        assert!(pin!(cancel.hurried()).poll(&mut context).is_ready(), "later waits end at once");
+        assert!(pin!(cancel.urgent()).poll(&mut context).is_ready(), "later waits return immediately");
     }
 }

@@ -1,30 +1,32 @@
-//! Outbox entries in JSON, as a device sends them. Other releases send and read them, so a new field must be
-//! optional. `step` has their steps.
+//! The JSON encoding of the outbox entries that a device pushes. New fields must be optional, to stay
+//! compatible with other releases. The steps of an entry are encoded in `step`.
 
 use crate::WireStep;
-use crate::step::time;
-use crate::text::{id_of, invalid_input, number};
-use larder_core::{NodeTimes, OpId, OutboxEntry, Result, STEPS_MAX, Timestamp};
+use crate::step::parse_time;
+use crate::text::{invalid_input, parse_node_id, parse_number};
+use larder_core::{MAX_STEPS, NodeTimes, OpId, OutboxEntry, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The most nodes with times in one entry: a step touches at most four, two folders and a node in each.
-const TIMES_MAX: usize = 4 * STEPS_MAX;
+/// Maximum number of nodes with timestamps in one entry. A step touches at most four nodes: two folders, and
+/// one node in each.
+const MAX_NODE_TIMES: usize = 4 * MAX_STEPS;
 
 /// The JSON form of an [`OutboxEntry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireOutboxEntry {
-    /// [`OutboxEntry::op_id`], 32 hexadecimal digits.
+    /// [`OutboxEntry::op_id`], as 32 hex digits.
     pub op: String,
-    /// Its steps.
+    /// The steps of the entry.
     pub steps: Vec<WireStep>,
-    /// [`OutboxEntry::times`]. Older devices send none, and older servers ignore them.
+    /// [`OutboxEntry::times`]. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub times: Vec<WireTimes>,
 }
 
-/// The JSON form of [`NodeTimes`]: the node, and times in nanoseconds, all decimal.
+/// The JSON form of [`NodeTimes`]. The node id and the times (in nanoseconds) are decimal strings. `seen` is
+/// the `base_ctime` field of that type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are those of NodeTimes")]
+#[expect(missing_docs, reason = "the fields mirror NodeTimes")]
 pub struct WireTimes {
     pub node: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,33 +48,38 @@ impl WireOutboxEntry {
     ///
     /// # Errors
     /// `Corrupt` for anything that a Larder device would not send.
-    pub fn read(&self) -> Result<OutboxEntry> {
+    pub fn decode(&self) -> Result<OutboxEntry> {
         let is_id = self.op.len() == 32 && self.op.bytes().all(|digit| digit.is_ascii_hexdigit());
         let id = u128::from_str_radix(&self.op, 16).ok().filter(|_| is_id);
         let op_id = OpId(id.ok_or_else(|| invalid_input("an invalid operation id"))?);
-        if self.steps.is_empty() || self.steps.len() > STEPS_MAX {
+        if self.steps.is_empty() || self.steps.len() > MAX_STEPS {
             return Err(invalid_input("an entry without steps, or with too many"));
         }
-        if self.times.len() > TIMES_MAX {
-            return Err(invalid_input("times of too many nodes"));
+        if self.times.len() > MAX_NODE_TIMES {
+            return Err(invalid_input("timestamps for too many nodes"));
         }
-        let steps = self.steps.iter().map(WireStep::read).collect::<Result<_>>()?;
-        let times = self.times.iter().map(WireTimes::read).collect::<Result<_>>()?;
+        let steps = self.steps.iter().map(WireStep::decode).collect::<Result<_>>()?;
+        let times = self.times.iter().map(WireTimes::decode).collect::<Result<_>>()?;
         Ok(OutboxEntry { op_id, steps, times })
     }
 }
 
 impl WireTimes {
     fn new(times: &NodeTimes) -> Self {
-        let text = |time: Timestamp| time.0.to_string();
-        let seen = times.seen.map(text);
-        let mtime = times.mtime.map(text);
-        Self { node: times.node.to_string(), seen, mtime, ctime: text(times.ctime) }
+        let to_text = |time: Timestamp| time.0.to_string();
+        let seen = times.base_ctime.map(to_text);
+        let mtime = times.mtime.map(to_text);
+        Self { node: times.node.to_string(), seen, mtime, ctime: to_text(times.ctime) }
     }
 
-    fn read(&self) -> Result<NodeTimes> {
-        let ctime = Timestamp(number(&self.ctime)?);
-        Ok(NodeTimes { node: id_of(&self.node)?, seen: time(&self.seen)?, mtime: time(&self.mtime)?, ctime })
+    fn decode(&self) -> Result<NodeTimes> {
+        let ctime = Timestamp(parse_number(&self.ctime)?);
+        Ok(NodeTimes {
+            node: parse_node_id(&self.node)?,
+            base_ctime: parse_time(&self.seen)?,
+            mtime: parse_time(&self.mtime)?,
+            ctime,
+        })
     }
 }
 
@@ -82,23 +89,25 @@ mod tests {
     use larder_core::{Attrs, NodeId, OutboxStep};
 
     #[test]
-    fn an_entry_of_an_older_device_has_no_times() {
+    fn the_times_of_an_entry_are_optional() {
         let node = NodeId(9);
         let ctime = Timestamp(9);
         let steps = vec![OutboxStep::Attrs { node, attrs: Attrs { mode: Some(0o600), ..Attrs::default() } }];
         let times = vec![
-            NodeTimes { node, seen: Some(Timestamp(7)), mtime: Some(Timestamp(-8)), ctime },
-            NodeTimes { node: NodeId(8), seen: None, mtime: None, ctime },
+            NodeTimes { node, base_ctime: Some(Timestamp(7)), mtime: Some(Timestamp(-8)), ctime },
+            NodeTimes { node: NodeId(8), base_ctime: None, mtime: None, ctime },
         ];
         let mut entry = OutboxEntry { op_id: OpId(0xab), steps, times };
-        let json = serde_json::to_string(&WireOutboxEntry::new(&entry)).expect("plain values become JSON");
-        let head = r#"{"op":"000000000000000000000000000000ab","steps":[{"attrs":{"node":"9","mode":384}}]"#;
+        let json =
+            serde_json::to_string(&WireOutboxEntry::new(&entry)).expect("plain values serialize to JSON");
+        let prefix =
+            r#"{"op":"000000000000000000000000000000ab","steps":[{"attrs":{"node":"9","mode":384}}]"#;
         let times_json =
             r#""times":[{"node":"9","seen":"7","mtime":"-8","ctime":"9"},{"node":"8","ctime":"9"}]"#;
-        assert_eq!(json, format!("{head},{times_json}}}"));
-        let back: WireOutboxEntry =
-            serde_json::from_str(&format!("{head}}}")).expect("what an older device sends");
+        assert_eq!(json, format!("{prefix},{times_json}}}"));
+        let parsed: WireOutboxEntry =
+            serde_json::from_str(&format!("{prefix}}}")).expect("times are optional");
         entry.times.clear();
-        assert_eq!(back.read().expect("the entry is valid"), entry);
+        assert_eq!(parsed.decode().expect("the entry is valid"), entry);
     }
 }

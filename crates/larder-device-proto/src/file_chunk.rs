@@ -1,4 +1,4 @@
-//! Names chunks of several files in one request.
+//! Identifies a chunk together with its file, so that one request can cover several files.
 
 use crate::limits::CHUNK_ID_BYTES;
 use bytes::Buf;
@@ -14,10 +14,10 @@ pub struct FileChunk {
 }
 
 impl FileChunk {
-    /// Length in a request, in bytes: 8 for the file, little endian, and then the id of the chunk.
+    /// Encoded size in bytes: an 8-byte little-endian node id, followed by the chunk id.
     pub const BYTES: usize = 8 + CHUNK_ID_BYTES;
 
-    /// Encodes it for a request.
+    /// Encodes the pair for a request body.
     pub fn encode(&self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&self.node.0.to_le_bytes());
@@ -25,7 +25,7 @@ impl FileChunk {
         bytes
     }
 
-    /// Decodes one of a request.
+    /// Decodes a pair from a request body.
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Self {
         let mut rest = &bytes[..];
         let node = NodeId(rest.get_u64_le());
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunk_of_a_file_has_a_fixed_layout() {
+    fn file_chunk_has_a_fixed_layout() {
         let chunk = FileChunk { node: NodeId(0x0102), id: ChunkId([7; CHUNK_ID_BYTES]) };
         let bytes = chunk.encode();
         assert_eq!((&bytes[..8], &bytes[8..]), (&[2, 1, 0, 0, 0, 0, 0, 0][..], &[7; CHUNK_ID_BYTES][..]));

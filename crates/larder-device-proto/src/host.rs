@@ -1,143 +1,147 @@
-//! Messages between a server and a device that holds contents of a project. `larder-team/src/holders/link.rs`
-//! is the server's end of the connection, and `larder-remote/src/holder.rs` that of the device.
+//! Messages between a server and a host device, which is a device that stores file content for a project. The
+//! server side of the connection is in `larder-services/src/hosts/link.rs`, and the device side is in
+//! `larder-client`.
 
-use crate::limits::{CHUNK_ID_BYTES, CHUNK_MAX_BYTES, FETCHED_MAX};
-use crate::text::{hash_of, id_of, invalid_input};
-use crate::{WireHead, WireNeighbourhood};
+use crate::limits::{CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS};
+use crate::text::{invalid_input, parse_hash, parse_node_id};
+use crate::{WireManifestRoot, WirePeerAnnouncement};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
-use larder_core::{ChunkId, Head, KeepHeld, NodeId, Result, Timestamp};
+use larder_core::{ChunkId, KeepHosted, ManifestRoot, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The most contents in one call of [`Origin::hold`](crate::Origin::hold).
-pub const HELD_MAX: usize = 256;
-/// The longest message of a holder, in bytes: the head of a [`ChunkReply`] and a chunk.
-pub const HOLDER_MESSAGE_MAX_BYTES: usize = ChunkReply::HEAD_BYTES + CHUNK_MAX_BYTES;
+/// Maximum number of files in one call to [`Origin::register_hosted`](crate::Origin::register_hosted).
+pub const MAX_HOSTED_FILES: usize = 256;
+/// Maximum size in bytes of a message from a host device: a [`ChunkReply`] header plus one chunk.
+pub const MAX_HOST_MESSAGE_BYTES: usize = ChunkReply::HEADER_BYTES + MAX_CHUNK_BYTES;
 
-/// A content whose chunks a device has.
+/// File content whose chunks are hosted on a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldFile {
-    /// The file, by which the device will find the chunks.
+pub struct HostedFile {
+    /// The file id that the device uses to locate the chunks.
     pub node: NodeId,
-    /// The content.
-    pub head: Head,
-    /// The BLAKE3 hash of the whole content, if the device knows it and the head does not have it.
+    /// The manifest root of the content.
+    pub root: ManifestRoot,
+    /// The BLAKE3 hash of the whole content, if the device knows the hash and the manifest root does not
+    /// already contain it.
     pub hash: Option<ChunkId>,
 }
 
-/// The JSON form of [`HeldFile`].
+/// The JSON form of [`HostedFile`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireHeldFile {
-    /// The id of the file, decimal.
+pub struct WireHostedFile {
+    /// The file id, as a decimal string.
     pub node: String,
-    /// The content.
-    pub file: WireHead,
-    /// The hash of the whole content, in hexadecimal digits.
+    /// The manifest root of the content.
+    pub file: WireManifestRoot,
+    /// The hash of the whole content, in hex.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
 }
 
-/// Contents that a device holds: the body of `POST /projects/PROJECT/held`.
+/// The request body of `POST /projects/PROJECT/held`, which registers device-hosted content.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct WireHeld {
-    /// The setting for how much of them the server keeps.
-    pub keep: KeepHeld,
-    /// 1 to [`HELD_MAX`] contents.
-    pub files: Vec<WireHeldFile>,
+pub struct WireHostedFiles {
+    /// How much of this content the server should keep.
+    pub keep: KeepHosted,
+    /// Between 1 and [`MAX_HOSTED_FILES`] files.
+    pub files: Vec<WireHostedFile>,
 }
 
-impl WireHeld {
+impl WireHostedFiles {
     /// Encodes `files`.
-    pub fn new(files: &[HeldFile], keep: KeepHeld) -> Self {
-        let file = |held: &HeldFile| WireHeldFile {
-            node: held.node.to_string(),
-            file: WireHead::new(&held.head),
-            hash: held.hash.map(|hash| hash.to_string()),
+    pub fn new(files: &[HostedFile], keep: KeepHosted) -> Self {
+        let file = |hosted: &HostedFile| WireHostedFile {
+            node: hosted.node.to_string(),
+            file: WireManifestRoot::new(&hosted.root),
+            hash: hosted.hash.map(|hash| hash.to_string()),
         };
         Self { keep, files: files.iter().map(file).collect() }
     }
 
-    /// Decodes and validates the contents.
+    /// Decodes and validates the files.
     ///
     /// # Errors
     /// `Corrupt` for anything that a Larder device would not send.
-    pub fn read(&self) -> Result<Vec<HeldFile>> {
-        if !(1..=HELD_MAX).contains(&self.files.len()) {
-            return Err(invalid_input("no contents, or too many"));
+    pub fn decode(&self) -> Result<Vec<HostedFile>> {
+        if !(1..=MAX_HOSTED_FILES).contains(&self.files.len()) {
+            return Err(invalid_input("no hosted files, or too many"));
         }
-        let file = |held: &WireHeldFile| {
-            let hash = held.hash.as_deref().map(hash_of).transpose()?;
-            Ok(HeldFile { node: id_of(&held.node)?, head: held.file.read()?, hash })
+        let file = |hosted: &WireHostedFile| {
+            let hash = hosted.hash.as_deref().map(parse_hash).transpose()?;
+            Ok(HostedFile { node: parse_node_id(&hosted.node)?, root: hosted.file.decode()?, hash })
         };
         self.files.iter().map(file).collect()
     }
 }
 
-/// A time in which a device sends no content.
+/// A period during which a device does not upload content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SendingPause {
-    /// When it ends; `None` for a pause that lasts until the user ends it.
+    /// When the pause expires, or `None` if it lasts until the user resumes.
     pub until: Option<Timestamp>,
 }
 
-/// The state of a holder, which it sends as text when it changes.
+/// The state of a host device, which the device sends as a text message whenever the state changes.
 #[derive(Default, Serialize, Deserialize)]
-pub struct WireHolderState {
-    /// The device sends nothing now, because its user has paused it or allows that only at other times.
+pub struct WireHostState {
+    /// Whether uploads are paused, either by the user or because the current time is outside their schedule.
     pub paused: bool,
-    /// When the pause ends, in seconds of Unix time, if that is known.
+    /// When the pause expires, in Unix seconds, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<i64>,
-    /// What the server needs to introduce the device to its peers; `None` if that has not changed.
+    /// The information that the server passes on to the device's peers so that they can connect to it, or
+    /// `None` if unchanged.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub neighbourhood: Option<WireNeighbourhood>,
-    /// The summary of its cache in Base64; `None` if that has not changed.
+    #[serde(rename = "neighbourhood")]
+    pub neighborhood: Option<WirePeerAnnouncement>,
+    /// The Bloom filter of the device's cache in base64, or `None` if unchanged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
 }
 
-impl WireHolderState {
+impl WireHostState {
     /// Encodes the state of a device.
     pub fn new(pause: Option<SendingPause>) -> Self {
         let until = pause.and_then(|pause| pause.until).map(Timestamp::secs);
-        Self { paused: pause.is_some(), until, neighbourhood: None, summary: None }
+        Self { paused: pause.is_some(), until, neighborhood: None, summary: None }
     }
 
-    /// Adds the encoded summary of the cache.
-    pub fn set_summary(&mut self, bytes: &[u8]) {
+    /// Attaches the encoded Bloom filter of the cache.
+    pub fn set_bloom_filter(&mut self, bytes: &[u8]) {
         self.summary = Some(STANDARD.encode(bytes));
     }
 
-    /// Returns the encoded summary of the cache, if the state has one.
-    pub fn summary_bytes(&self) -> Option<Vec<u8>> {
+    /// Returns the encoded Bloom filter of the cache, if the message includes one.
+    pub fn bloom_filter_bytes(&self) -> Option<Vec<u8>> {
         STANDARD.decode(self.summary.as_ref()?).ok()
     }
 
-    /// Returns the present pause.
+    /// Returns the current pause, if any.
     pub fn pause(&self) -> Option<SendingPause> {
         let until = self.until.map(|secs| Timestamp::new(secs, 0));
         self.paused.then_some(SendingPause { until })
     }
 }
 
-/// A request of the server for chunks of a file that the device holds. The numbers are little endian.
+/// A request from the server for chunks of a device-hosted file. Integers are little-endian.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkCall {
-    /// The number of the call: 4 bytes.
+    /// The request number (4 bytes).
     pub number: u32,
-    /// The file: 8 bytes.
+    /// The file id (8 bytes).
     pub node: NodeId,
-    /// The chunks: 32 bytes each, at most [`FETCHED_MAX`]. Without any, the call is cancelled.
+    /// The chunk ids (32 bytes each), at most [`MAX_FETCH_CHUNKS`]. An empty list cancels the request.
     pub ids: Vec<ChunkId>,
 }
 
 impl ChunkCall {
-    /// The longest message, in bytes.
-    pub const MAX_BYTES: usize = 12 + FETCHED_MAX * CHUNK_ID_BYTES;
+    /// Maximum encoded size in bytes.
+    pub const MAX_BYTES: usize = 12 + MAX_FETCH_CHUNKS * CHUNK_ID_BYTES;
 
-    /// Encodes the call.
+    /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(12 + self.ids.len() * CHUNK_ID_BYTES);
         bytes.extend_from_slice(&self.number.to_le_bytes());
@@ -146,7 +150,7 @@ impl ChunkCall {
         bytes
     }
 
-    /// Decodes a call.
+    /// Decodes a request.
     ///
     /// # Errors
     /// `Corrupt` for anything that a Larder server would not send.
@@ -155,7 +159,7 @@ impl ChunkCall {
         let node = bytes.try_get_u64_le();
         let (ids, rest) = bytes.as_chunks::<CHUNK_ID_BYTES>();
         match (number, node) {
-            (Ok(number), Ok(node)) if rest.is_empty() && ids.len() <= FETCHED_MAX => {
+            (Ok(number), Ok(node)) if rest.is_empty() && ids.len() <= MAX_FETCH_CHUNKS => {
                 Ok(Self { number, node: NodeId(node), ids: ids.iter().copied().map(ChunkId).collect() })
             }
             _ => Err(invalid_input("an invalid request for chunks")),
@@ -163,33 +167,33 @@ impl ChunkCall {
     }
 }
 
-/// The answer of a holder for one chunk of a [`ChunkCall`]. Chunks are answered in the order of the call.
+/// A host device's response for one chunk of a [`ChunkCall`]. Responses are sent in request order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkReply {
-    /// The number of the call: 4 bytes.
+    /// The request number (4 bytes).
     pub number: u32,
-    /// The index of the chunk in the call: 4 bytes.
+    /// The index of the chunk in the request (4 bytes).
     pub index: u32,
-    /// The chunk; empty if the device does not have it any more.
+    /// The chunk data, or empty if the device no longer has the chunk.
     pub body: Bytes,
 }
 
 impl ChunkReply {
-    /// Bytes before the chunk.
-    pub const HEAD_BYTES: usize = 8;
+    /// Size in bytes of the header that precedes the chunk data.
+    pub const HEADER_BYTES: usize = 8;
 
-    /// Encodes the answer.
+    /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         [&self.number.to_le_bytes()[..], &self.index.to_le_bytes(), &self.body].concat()
     }
 
-    /// Decodes an answer.
+    /// Decodes a response.
     ///
     /// # Errors
     /// `Corrupt` for anything that a Larder device would not send.
     pub fn decode(mut bytes: Bytes) -> Result<Self> {
         match (bytes.try_get_u32_le(), bytes.try_get_u32_le()) {
-            (Ok(number), Ok(index)) if bytes.len() <= CHUNK_MAX_BYTES => {
+            (Ok(number), Ok(index)) if bytes.len() <= MAX_CHUNK_BYTES => {
                 Ok(Self { number, index, body: bytes })
             }
             _ => Err(invalid_input("an invalid chunk")),
@@ -203,38 +207,38 @@ mod tests {
     use larder_testkit::fuzz;
 
     #[test]
-    fn calls_and_their_answers_have_fixed_layouts() {
+    fn calls_and_replies_have_fixed_layouts() {
         let call = ChunkCall { number: 1, node: NodeId(0x0203), ids: vec![ChunkId([7; 32])] };
         let bytes = call.encode();
         assert_eq!(bytes[..12], [1, 0, 0, 0, 3, 2, 0, 0, 0, 0, 0, 0]);
         assert_eq!(ChunkCall::decode(&bytes).expect("the call is valid"), call);
         let reply = ChunkReply { number: 1, index: 2, body: Bytes::from_static(b"abc") };
         assert_eq!(reply.encode(), b"\x01\0\0\0\x02\0\0\0abc");
-        assert_eq!(ChunkReply::decode(reply.encode().into()).expect("the answer is valid"), reply);
+        assert_eq!(ChunkReply::decode(reply.encode().into()).expect("the reply is valid"), reply);
         for length in [0, 3, 11, 13, 45] {
             assert!(ChunkCall::decode(&vec![0; length]).is_err(), "{length}");
         }
         assert!(ChunkReply::decode(Bytes::from_static(b"\0\0\0\0\0\0\0")).is_err());
-        assert!(ChunkReply::decode(vec![0; HOLDER_MESSAGE_MAX_BYTES + 1].into()).is_err());
+        assert!(ChunkReply::decode(vec![0; MAX_HOST_MESSAGE_BYTES + 1].into()).is_err());
     }
 
     #[test]
-    fn the_state_of_a_holder_says_when_a_pause_ends() {
+    fn host_state_includes_the_pause_expiry() {
         let until = Some(Timestamp::new(1_800_000_000, 0));
         for (pause, text) in [
             (None, r#"{"paused":false}"#),
             (Some(SendingPause { until: None }), r#"{"paused":true}"#),
             (Some(SendingPause { until }), r#"{"paused":true,"until":1800000000}"#),
         ] {
-            let sent = serde_json::to_string(&WireHolderState::new(pause)).expect("plain values");
+            let sent = serde_json::to_string(&WireHostState::new(pause)).expect("plain values");
             assert_eq!(sent, text);
-            let received: WireHolderState = serde_json::from_str(text).expect("the text is valid JSON");
+            let received: WireHostState = serde_json::from_str(text).expect("the text is valid JSON");
             assert_eq!(received.pause(), pause);
         }
     }
 
     #[test]
-    fn no_message_of_a_holder_panics_and_valid_ones_come_back() {
+    fn fuzzed_host_messages_never_panic_and_round_trip() {
         let call = ChunkCall { number: 1, node: NodeId(2), ids: vec![ChunkId([7; 32]); 2] };
         let reply = ChunkReply { number: 1, index: 2, body: Bytes::from_static(b"abc") };
         fuzz(&[call.encode(), reply.encode()], |bytes| {

@@ -1,47 +1,47 @@
-//! Bodies of requests and responses. `PROTOCOL.md` has an example of each call, which a test replays. Other
-//! releases send and read them, so a new field must be optional.
+//! Request and response bodies. `PROTOCOL.md` has an example of each call, and a test replays those examples.
+//! New fields must be optional, to stay compatible with other releases.
 
-use crate::text::number;
+use crate::text::parse_number;
 use crate::{QuotaSpace, WireEntry, WireNode, WireOutboxEntry};
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
 
-/// The starting point of a device: response of `GET /projects/PROJECT`.
+/// The response to `GET /projects/PROJECT`, from which a device starts syncing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WireProject {
-    /// The top folder.
+    /// The root folder.
     pub root: WireNode,
-    /// The role of the caller: owner, editor or viewer.
+    /// The caller's role: owner, editor or viewer.
     pub role: String,
     /// The position in the change feed.
     pub cursor: String,
 }
 
-/// One page of a folder listing, in byte order of the names.
+/// One page of a folder listing, sorted bytewise by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WirePage {
     /// The entries.
     pub entries: Vec<WireEntry>,
-    /// There are more after the last of them.
+    /// Whether more entries follow this page.
     pub more: bool,
 }
 
-/// One entry of the change feed, with the resulting state, so that applying it twice or late is idempotent.
+/// An entry in the change feed. It carries the resulting state, so applying it twice or late is harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WireChange {
-    /// The node that `name` in `parent` leads to now.
+    /// The node that `name` in `parent` now refers to.
     Name {
-        /// The folder, decimal.
+        /// The folder id, as a decimal string.
         parent: String,
         /// The name.
         name: String,
-        /// The node; `None` if the name is free.
+        /// The node, or `None` if the name no longer exists.
         node: Option<Box<WireNode>>,
     },
-    /// A node as it is now.
+    /// The current state of a node.
     Node(Box<WireNode>),
-    /// The id of a node that lost its last name, decimal.
+    /// The id of a node whose last name was removed, as a decimal string.
     Gone(String),
 }
 
@@ -50,31 +50,34 @@ pub enum WireChange {
 pub struct WireChanges {
     /// The changes, oldest first.
     pub changes: Vec<WireChange>,
-    /// The position after the last of them.
+    /// The feed position after the last change.
     pub cursor: String,
-    /// There are more.
+    /// Whether more changes follow this page.
     pub more: bool,
-    /// The space of the project; `None` without a quota, and from earlier servers.
+    /// The project's quota usage, or `None` if it has no quota.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<WireSpace>,
 }
 
-/// The space of a project with a quota.
+/// The quota usage of a project.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireSpace {
-    /// Bytes of its files, decimal.
+    /// Total size of the project's files in bytes, as a decimal string.
     pub used: String,
-    /// Bytes by which they can grow, decimal.
+    /// Bytes remaining under the quota, as a decimal string.
     pub available: String,
 }
 
 impl WireSpace {
-    /// Decodes the numbers.
+    /// Parses the byte counts.
     ///
     /// # Errors
-    /// `Corrupt` for anything else than numbers.
-    pub fn read(&self) -> Result<QuotaSpace> {
-        Ok(QuotaSpace { used_bytes: number(&self.used)?, available_bytes: number(&self.available)? })
+    /// `Corrupt` if a field is not a number.
+    pub fn decode(&self) -> Result<QuotaSpace> {
+        Ok(QuotaSpace {
+            used_bytes: parse_number(&self.used)?,
+            available_bytes: parse_number(&self.available)?,
+        })
     }
 }
 
@@ -85,109 +88,119 @@ impl From<QuotaSpace> for WireSpace {
     }
 }
 
-/// The nodes on a path, up to the first name that does not exist.
+/// The nodes along a path, up to the first component that does not exist.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireFound {
-    /// One entry for each name.
+pub struct WireResolvedPath {
+    /// One entry per path component.
     pub entries: Vec<WireEntry>,
-    /// All of the path exists.
+    /// Whether the whole path exists.
     pub complete: bool,
 }
 
-/// Outbox entries that a device asks to apply, in order.
+/// A request to apply a device's outbox entries, in order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireEntries {
-    /// The entries may refer to contents that devices hold, although the server lacks their chunks. Otherwise
-    /// the device relies on the server for all that it sends.
+pub struct WirePushRequest {
+    /// If true, the entries may refer to device-hosted content whose chunks the server does not have. If
+    /// false, the device relies on the server to store everything it pushes.
     #[serde(default)]
     pub held: bool,
-    /// Ids of up to [`SOURCES_MAX`](crate::SOURCES_MAX) files, decimal. Devices may hold chunks that the new
-    /// contents share with these.
+    /// Up to [`MAX_SOURCES`](crate::MAX_SOURCES) file ids, as decimal strings. Chunks that the new content
+    /// shares with these files may be device-hosted.
     #[serde(default)]
     pub sources: Vec<String>,
-    /// At most [`PUSHED_MAX`](crate::PUSHED_MAX).
+    /// The entries, at most [`MAX_PUSH_ENTRIES`](crate::MAX_PUSH_ENTRIES).
     pub entries: Vec<WireOutboxEntry>,
 }
 
-/// The response to [`WireEntries`].
+/// The response to [`WirePushRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WirePushed {
-    /// The number of entries, from the first on, that are applied.
+pub struct WirePushResponse {
+    /// The number of entries applied, counting from the first.
     pub done: usize,
-    /// Why the next one was not; `None` if all were.
+    /// Why the next entry was rejected, or `None` if all were applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refused: Option<WireRefused>,
-    /// The present state of everything that those entries touch.
+    #[serde(rename = "refused")]
+    pub rejected: Option<WireRejection>,
+    /// The current state of everything that the applied entries, and the rejected entry if there is one,
+    /// touch.
     pub changes: Vec<WireChange>,
-    /// A position in the change feed behind the applied entries; `None` if there are none, and from earlier
-    /// servers.
+    /// A change feed position after the applied entries, or `None` if no entries were applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// Why an entry was not applied.
+/// The reason an entry was rejected.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireRefused {
-    /// The kind of the error.
+pub struct WireRejection {
+    /// The error kind.
     pub kind: String,
-    /// The message for people.
+    /// A human-readable message.
     pub what: String,
-    /// The chunks that the server lacks for the entry, in hexadecimal digits.
+    /// The hex ids of chunks that the entry needs but the server does not have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<String>,
 }
 
-/// A range of node ids that a device received.
+/// A range of node ids allocated to a device.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct WireRange {
-    /// Its number, from 1 on.
+pub struct WireIdRange {
+    /// The range number, starting at 1.
     pub range: u32,
 }
 
-/// New rules of a device.
+/// A request to replace a device's selective sync rules.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WireRulesUpdate {
     /// One rule per line.
     pub text: String,
-    /// The version of the rules that they replace.
+    /// The version of the rules being replaced.
     pub version: u64,
 }
 
-/// A notification. An unknown one, of a later version, has no field and counts as a change.
+/// A notification from the server. An unknown notification from a newer release decodes with no fields set,
+/// and is treated as a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WireNews {
+pub struct WireNotification {
     /// The new position of the change feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub news: Option<String>,
+    #[serde(rename = "news")]
+    pub notifications: Option<String>,
     /// The new version of the device's rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rules: Option<u64>,
-    /// The number of the stream, if the server asks the device for a report of its state.
+    /// If set, the server is requesting a status report from the device. The value is the id of the
+    /// notification stream, which the device quotes in its report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<u64>,
 }
 
-/// An error response. Source: RFC 9457.
+/// An error response, in the problem details format of RFC 9457.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WireProblem {
     /// Advice for the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// The kind of the error.
+    /// The error kind.
     pub kind: String,
+    /// The name of the [`ErrorCode`](larder_core::ErrorCode).
+    #[serde(default)]
+    pub code: String,
+    /// The parameters of the error code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub params: Option<larder_core::ErrorParams>,
     /// The HTTP status.
     #[serde(default)]
     pub status: u16,
-    /// The name of the status.
+    /// The HTTP reason phrase.
     #[serde(default)]
     pub title: String,
-    /// Always `about:blank`.
+    /// The problem type, which is always `about:blank`.
     #[serde(default, rename = "type")]
     pub about: String,
-    /// The message for people.
+    /// A human-readable message.
     pub what: String,
-    /// True if the content is on another machine, so that the rest of the server is available.
+    /// True if the error concerns content stored on another machine, so the server itself is still available.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub elsewhere: bool,
 }

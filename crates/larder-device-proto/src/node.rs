@@ -1,77 +1,80 @@
-//! Nodes as JSON. `WireNode::read` validates what the other side has sent. The code behind it relies on that.
+//! The JSON encoding of nodes. `WireNode::decode` validates untrusted input, and downstream code relies on
+//! that validation.
 
-use crate::XATTRS_MAX;
-use crate::text::{base64_of, bytes_of, id_of, invalid_input, name_of, number, text_of};
+use crate::MAX_XATTRS;
+use crate::text::{
+    decode_base64, escape_bytes, invalid_input, parse_name, parse_node_id, parse_number, unescape_bytes,
+};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_core::{
-    Extent, Head, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, Result, Timestamp, XATTR_MAX_BYTES,
-    XATTR_NAME_MAX_BYTES, manifest,
+    Extent, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, ManifestRoot, Node, NodeContent, NodeId, NodeKind,
+    NodeWithXattrs, Result, Timestamp, manifest,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A node.
+/// The JSON form of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireNode {
-    /// [`Node::id`], decimal.
+    /// [`Node::id`], as a decimal string.
     pub id: String,
     /// One of file, folder, symlink, char-device, block-device, fifo, socket.
     pub kind: String,
     /// Permission bits.
     pub mode: u16,
-    /// Owner.
+    /// The owner's user id.
     pub uid: u32,
-    /// Group.
+    /// The group id.
     pub gid: u32,
-    /// Number of names.
+    /// The hard link count.
     pub nlink: u32,
-    /// [`Node::version`], decimal.
+    /// [`Node::version`], as a decimal string.
     pub version: String,
-    /// Last access, in nanoseconds of Unix time, decimal, like the next three.
+    /// Access time. All four timestamps are Unix nanoseconds, as decimal strings.
     pub atime: String,
-    /// Last change of content.
+    /// Time of the last content modification.
     pub mtime: String,
-    /// Last change of anything.
+    /// Time of the last change to content or metadata.
     pub ctime: String,
     /// Creation time.
     pub btime: String,
-    /// The folder that contains it, decimal.
+    /// The id of the parent folder, as a decimal string.
     pub parent: String,
-    /// Its name there; `None` for the root.
+    /// The node's name in its parent folder, or `None` for the root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The content of a file.
+    /// The manifest root, if the node is a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub file: Option<WireHead>,
+    pub file: Option<WireManifestRoot>,
     /// The target of a symlink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
     /// The device number of a device node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<u32>,
-    /// Extended attributes: name (as names are) to value (base64).
+    /// Extended attributes. Names are escaped like file names, and values are base64.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub xattrs: BTreeMap<String, String>,
-    /// The names of extended attributes whose values are damaged at the server.
+    /// The names of extended attributes whose values are corrupt on the server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged_xattrs: Vec<String>,
 }
 
-/// The head of a manifest.
+/// The JSON form of a manifest root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WireHead {
-    /// Size in bytes, decimal.
+pub struct WireManifestRoot {
+    /// File size in bytes, as a decimal string.
     pub size: String,
-    /// The size without holes, decimal.
+    /// File size excluding holes, as a decimal string.
     pub allocated: String,
-    /// Levels of pages.
+    /// The number of page levels below the root.
     pub depth: u8,
-    /// Chunks or pages as a page lists them, base64.
+    /// The extents (chunks or pages) in the binary format of a manifest page, as base64.
     pub extents: String,
 }
 
-/// A name and its node.
+/// A directory entry: a name and its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireEntry {
     /// The name.
@@ -88,8 +91,8 @@ impl WireNode {
         let mut device = None;
         match &node.content {
             NodeContent::None => {}
-            NodeContent::File(head) => file = Some(WireHead::new(head)),
-            NodeContent::Target(bytes) => target = Some(text_of(bytes)),
+            NodeContent::File(root) => file = Some(WireManifestRoot::new(root)),
+            NodeContent::Target(bytes) => target = Some(escape_bytes(bytes)),
             NodeContent::Device(number) => device = Some(*number),
         }
         Self {
@@ -105,11 +108,11 @@ impl WireNode {
             ctime: node.ctime.0.to_string(),
             btime: node.btime.0.to_string(),
             parent: node.parent.to_string(),
-            name: node.name.as_ref().map(|name| text_of(name.as_bytes())),
+            name: node.name.as_ref().map(|name| escape_bytes(name.as_bytes())),
             file,
             target,
             device,
-            xattrs: xattrs.iter().map(|(name, value)| (text_of(name), STANDARD.encode(value))).collect(),
+            xattrs: xattrs.iter().map(|(name, value)| (escape_bytes(name), STANDARD.encode(value))).collect(),
             damaged_xattrs: Vec::new(),
         }
     }
@@ -118,53 +121,53 @@ impl WireNode {
     ///
     /// # Errors
     /// `Corrupt` for anything that a Larder server would not send.
-    pub fn read(&self) -> Result<NodeWithXattrs> {
-        let time = |text: &str| number::<i64>(text).map(Timestamp);
-        let kind = kind_of(&self.kind)?;
+    pub fn decode(&self) -> Result<NodeWithXattrs> {
+        let time = |text: &str| parse_number::<i64>(text).map(Timestamp);
+        let kind = parse_kind(&self.kind)?;
         let node = Node {
-            id: id_of(&self.id)?,
+            id: parse_node_id(&self.id)?,
             kind,
             mode: self.mode & 0o7777,
             uid: self.uid,
             gid: self.gid,
             nlink: self.nlink,
-            version: number(&self.version)?,
+            version: parse_number(&self.version)?,
             atime: time(&self.atime)?,
             mtime: time(&self.mtime)?,
             ctime: time(&self.ctime)?,
             btime: time(&self.btime)?,
-            parent: id_of(&self.parent)?,
-            name: self.name.as_deref().map(name_of).transpose()?,
+            parent: parse_node_id(&self.parent)?,
+            name: self.name.as_deref().map(parse_name).transpose()?,
             draft: false,
-            content: self.content(kind)?,
+            content: self.decode_content(kind)?,
         };
         let is_root = node.id == NodeId::ROOT;
         // The root, and only the root, is its own parent.
         if is_root != (node.parent == node.id) || (is_root && !node.is_folder()) {
             return Err(invalid_input("a node outside the tree"));
         }
-        let damaged = self.damaged_xattrs.iter().map(|name| bytes_of(name)).collect::<Result<_>>()?;
-        Ok(NodeWithXattrs { damaged, ..NodeWithXattrs::new(node, self.attributes()?) })
+        let damaged = self.damaged_xattrs.iter().map(|name| unescape_bytes(name)).collect::<Result<_>>()?;
+        Ok(NodeWithXattrs { damaged, ..NodeWithXattrs::new(node, self.decode_xattrs()?) })
     }
 
-    fn attributes(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        if self.xattrs.len() > XATTRS_MAX {
+    fn decode_xattrs(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        if self.xattrs.len() > MAX_XATTRS {
             return Err(invalid_input("too many attributes"));
         }
-        let read = |(name, value): (&String, &String)| {
-            let name = bytes_of(name)?;
-            let value = base64_of(value)?;
-            let is_one = (1..=XATTR_NAME_MAX_BYTES).contains(&name.len()) && value.len() <= XATTR_MAX_BYTES;
-            if is_one { Ok((name, value)) } else { Err(invalid_input("an invalid attribute")) }
+        let decode_xattr = |(name, value): (&String, &String)| {
+            let name = unescape_bytes(name)?;
+            let value = decode_base64(value)?;
+            let is_valid = (1..=MAX_XATTR_NAME_BYTES).contains(&name.len()) && value.len() <= MAX_XATTR_BYTES;
+            if is_valid { Ok((name, value)) } else { Err(invalid_input("an invalid attribute")) }
         };
-        self.xattrs.iter().map(read).collect()
+        self.xattrs.iter().map(decode_xattr).collect()
     }
 
-    fn content(&self, kind: NodeKind) -> Result<NodeContent> {
+    fn decode_content(&self, kind: NodeKind) -> Result<NodeContent> {
         Ok(match (kind, &self.file, &self.target, self.device) {
-            (NodeKind::File, Some(head), None, None) => NodeContent::File(head.read()?),
+            (NodeKind::File, Some(root), None, None) => NodeContent::File(root.decode()?),
             (NodeKind::Symlink, None, Some(target), None) => {
-                let target = bytes_of(target)?;
+                let target = unescape_bytes(target)?;
                 if target.is_empty() || target.len() > 4095 || target.contains(&0) {
                     return Err(invalid_input("an invalid symlink target"));
                 }
@@ -174,40 +177,41 @@ impl WireNode {
                 NodeContent::Device(number)
             }
             (NodeKind::Folder | NodeKind::Fifo | NodeKind::Socket, None, None, None) => NodeContent::None,
-            _ => return Err(invalid_input("content that does not fit the kind of its node")),
+            _ => return Err(invalid_input("content that does not match the node's kind")),
         })
     }
 }
 
-impl WireHead {
-    /// Encodes `head`.
-    pub fn new(head: &Head) -> Self {
+impl WireManifestRoot {
+    /// Encodes `root`.
+    pub fn new(root: &ManifestRoot) -> Self {
         Self {
-            size: head.size_bytes.to_string(),
-            allocated: head.allocated_bytes.to_string(),
-            depth: head.depth,
-            extents: STANDARD.encode(manifest::encode(&head.extents)),
+            size: root.size_bytes.to_string(),
+            allocated: root.allocated_bytes.to_string(),
+            depth: root.depth,
+            extents: STANDARD.encode(manifest::encode(&root.extents)),
         }
     }
 
-    /// Decodes and validates the head. Its pages are validated when they are read.
+    /// Decodes and validates the manifest root. The pages below it are validated when they are read.
     ///
     /// # Errors
-    /// `Corrupt` for an invalid head.
-    pub fn read(&self) -> Result<Head> {
+    /// `Corrupt` if the manifest root is invalid.
+    pub fn decode(&self) -> Result<ManifestRoot> {
         let mut extents: Vec<Extent> = Vec::new();
-        let page = base64_of(&self.extents)?;
+        let page = decode_base64(&self.extents)?;
         if !page.is_empty() {
             manifest::decode(&page, &mut extents)?;
         }
-        let size_bytes = number(&self.size)?;
-        let allocated_bytes = number(&self.allocated)?;
+        let size_bytes = parse_number(&self.size)?;
+        let allocated_bytes = parse_number(&self.allocated)?;
         let sum = extents.iter().try_fold(0_u64, |sum, extent| sum.checked_add(extent.len_bytes));
-        let is_head = extents.len() <= manifest::HEAD_MAX && self.depth <= manifest::DEPTH_MAX;
-        if !is_head || sum != Some(size_bytes) || allocated_bytes > size_bytes {
-            return Err(invalid_input("an invalid manifest head"));
+        let is_within_limits =
+            extents.len() <= manifest::MAX_ROOT_EXTENTS && self.depth <= manifest::MAX_DEPTH;
+        if !is_within_limits || sum != Some(size_bytes) || allocated_bytes > size_bytes {
+            return Err(invalid_input("an invalid manifest root"));
         }
-        Ok(Head { size_bytes, allocated_bytes, depth: self.depth, extents })
+        Ok(ManifestRoot { size_bytes, allocated_bytes, depth: self.depth, extents })
     }
 }
 
@@ -222,15 +226,15 @@ const KINDS: [(NodeKind, &str); 7] = [
 ];
 
 fn kind_name(kind: NodeKind) -> &'static str {
-    KINDS.iter().find(|known| known.0 == kind).expect("every kind is listed").1
+    KINDS.iter().find(|entry| entry.0 == kind).expect("every kind is listed").1
 }
 
-fn kind_of(text: &str) -> Result<NodeKind> {
+fn parse_kind(text: &str) -> Result<NodeKind> {
     KINDS
         .iter()
-        .find(|known| known.1 == text)
-        .map(|known| known.0)
-        .ok_or_else(|| invalid_input("an unknown kind of node"))
+        .find(|entry| entry.1 == text)
+        .map(|entry| entry.0)
+        .ok_or_else(|| invalid_input("an unknown node kind"))
 }
 
 #[cfg(test)]
@@ -241,7 +245,7 @@ mod tests {
 
     fn node() -> Node {
         let extents = vec![Extent { id: ChunkId([7; 32]), len_bytes: 5 }];
-        let head = Head { size_bytes: 5, allocated_bytes: 5, depth: 0, extents };
+        let root = ManifestRoot { size_bytes: 5, allocated_bytes: 5, depth: 0, extents };
         Node {
             id: NodeId(u64::MAX),
             kind: NodeKind::File,
@@ -257,15 +261,15 @@ mod tests {
             parent: NodeId::ROOT,
             name: Some(Name::new(b"50%\xff").expect("the name is valid")),
             draft: false,
-            content: NodeContent::File(head),
+            content: NodeContent::File(root),
         }
     }
 
     #[test]
-    fn a_node_is_golden_and_comes_back() {
+    fn node_matches_golden_json_and_round_trips() {
         let xattrs = vec![(b"user.a".to_vec(), vec![0, 255])];
         let wire = WireNode::new(&node(), &xattrs);
-        let json = serde_json::to_string(&wire).expect("plain values become JSON");
+        let json = serde_json::to_string(&wire).expect("plain values always serialize");
         assert_eq!(
             json,
             concat!(
@@ -277,8 +281,8 @@ mod tests {
                 r#""xattrs":{"user.a":"AP8="}}"#
             )
         );
-        let back: WireNode = serde_json::from_str(&json).expect("what was written");
-        assert_eq!(back.read().expect("the node is valid"), NodeWithXattrs::new(node(), xattrs));
+        let parsed: WireNode = serde_json::from_str(&json).expect("the JSON parses");
+        assert_eq!(parsed.decode().expect("the node is valid"), NodeWithXattrs::new(node(), xattrs));
     }
 
     #[test]
@@ -296,18 +300,18 @@ mod tests {
             |n| n.parent = n.id.clone(),
             |n| n.id = "1".into(),
             |n| drop(n.xattrs.insert(String::new(), String::new())),
-            |n| drop(n.xattrs.insert("x".repeat(XATTR_NAME_MAX_BYTES + 1), String::new())),
-            |n| drop(n.xattrs.insert("x".into(), STANDARD.encode([0; XATTR_MAX_BYTES + 1]))),
+            |n| drop(n.xattrs.insert("x".repeat(MAX_XATTR_NAME_BYTES + 1), String::new())),
+            |n| drop(n.xattrs.insert("x".into(), STANDARD.encode([0; MAX_XATTR_BYTES + 1]))),
             |n| n.kind = "door".into(),
             |n| n.target = Some("somewhere".into()),
             |n| n.file.as_mut().expect("the node is a file").size = "6".into(),
             |n| n.file.as_mut().expect("the node is a file").extents = "!".into(),
         ];
-        for spoil in bad {
+        for corrupt in bad {
             let mut node = good.clone();
-            spoil(&mut node);
+            corrupt(&mut node);
             assert_eq!(
-                node.read().expect_err("the node is spoiled").kind(),
+                node.decode().expect_err("the node is corrupt").kind(),
                 larder_core::ErrorKind::Corrupt,
                 "{node:?}"
             );
@@ -316,21 +320,21 @@ mod tests {
 
     #[test]
     fn the_longest_valid_attribute_is_accepted() {
-        let xattrs = vec![(vec![b'x'; XATTR_NAME_MAX_BYTES], vec![0; XATTR_MAX_BYTES])];
-        assert_eq!(WireNode::new(&node(), &xattrs).read().expect("the node is valid").xattrs, xattrs);
+        let xattrs = vec![(vec![b'x'; MAX_XATTR_NAME_BYTES], vec![0; MAX_XATTR_BYTES])];
+        assert_eq!(WireNode::new(&node(), &xattrs).decode().expect("the node is valid").xattrs, xattrs);
     }
 
     #[test]
-    fn names_of_damaged_attributes_come_back() {
+    fn names_of_damaged_attributes_round_trip() {
         let damaged_xattrs = vec!["user.%FF".to_owned()];
         let wire = WireNode { damaged_xattrs, ..WireNode::new(&node(), &[]) };
-        assert_eq!(wire.read().expect("the node is valid").damaged, [b"user.\xff"]);
+        assert_eq!(wire.decode().expect("the node is valid").damaged, [b"user.\xff"]);
     }
 
     #[test]
-    fn no_node_of_a_server_panics() {
+    fn fuzzed_nodes_never_panic() {
         let wire = WireNode::new(&node(), &[(b"user.a".to_vec(), vec![0, 255])]);
-        let json = serde_json::to_string(&wire).expect("plain values become JSON");
-        fuzz(&[json], |json| serde_json::from_slice::<WireNode>(json).map(|wire| wire.read()));
+        let json = serde_json::to_string(&wire).expect("plain values always serialize");
+        fuzz(&[json], |json| serde_json::from_slice::<WireNode>(json).map(|wire| wire.decode()));
     }
 }

@@ -1,88 +1,91 @@
-//! How a server introduces the devices of a project that are in one network, so that they can fetch chunks
-//! from one another. Source: crates/larder-protocol/PROTOCOL.md § Peers.
+//! Peer discovery. The server tells a project's devices on the same network about each other, which is called
+//! introducing them, so that they can exchange chunks directly. See `crates/larder-device-proto/PROTOCOL.md`
+//! § Peers.
 
 use larder_core::{ChunkId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 
-/// The most peers in a list.
-pub const PEERS_MAX: usize = 60;
-/// The longest [`WirePeers`] in JSON, in bytes.
-pub const PEERS_MAX_BYTES: usize = 256 << 10;
-/// The most addresses of a listener: one for each version of IP.
-const ADDRESSES_MAX: usize = 2;
-/// The number of digits of a fingerprint.
+/// Maximum number of peers in a list.
+pub const MAX_PEERS: usize = 60;
+/// Maximum size in bytes of a JSON-encoded [`WirePeers`].
+pub const MAX_PEER_LIST_BYTES: usize = 256 << 10;
+/// Maximum number of addresses per listener: one per IP version.
+const MAX_ADDRESSES: usize = 2;
+/// Length of a fingerprint in hex digits.
 const FINGERPRINT_DIGITS: usize = 64;
 
-/// The place at which a device gives chunks to its peers.
+/// The endpoint on which a device serves chunks to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireListener {
-    /// Its addresses with the port, the best one first.
+    /// The socket addresses, in order of preference.
     pub addresses: Vec<SocketAddr>,
-    /// The SHA-256 hash of its certificate, in hexadecimal digits.
+    /// The SHA-256 hash of the listener's certificate, in hex.
     pub fingerprint: String,
-    /// It has a published folder, so its summary also has marks of files: see [`file_mark`].
+    /// Whether the device publishes a folder. If so, its Bloom filter also contains file markers (see
+    /// [`file_marker`]).
     #[serde(default)]
     pub publishes: bool,
 }
 
-/// A device that may read the project, as the server describes it to another one.
+/// A device with read access to the project, as the server describes it to another device.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WirePeer {
-    /// The id of the device.
+    /// The device id.
     pub device: String,
-    /// Its name.
+    /// The device name.
     #[serde(default)]
     pub name: String,
-    /// Where it gives chunks; `None` if it only takes them.
+    /// Where the peer serves chunks, or `None` if it only downloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listener: Option<WireListener>,
-    /// The secret that this peer expects in requests, in hexadecimal digits.
+    /// The peer token to present in requests to this peer, in hex.
     #[serde(default)]
     pub pass: String,
-    /// The secret that this peer sends with its own requests.
+    /// The peer token that this peer presents in its own requests.
     #[serde(default)]
     pub shows: String,
 }
 
-/// All peers of a device. The list replaces the last one.
+/// The complete list of a device's peers. Each list replaces the previous one.
 #[derive(Serialize, Deserialize)]
 pub struct WirePeers {
-    /// Up to [`PEERS_MAX`] peers. A device that listens in several processes is there for each.
+    /// Up to [`MAX_PEERS`] peers. A device that listens in several processes appears once per process.
     pub peers: Vec<WirePeer>,
 }
 
-/// What a device sends the server so that it is introduced.
+/// The announcement that a device sends to the server in order to be introduced to peers.
 #[derive(Serialize, Deserialize)]
-pub struct WireNeighbourhood {
-    /// Where it gives chunks; `None` if it only takes them.
+pub struct WirePeerAnnouncement {
+    /// Where the device serves chunks, or `None` if it only downloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listener: Option<WireListener>,
-    /// The last list that it has received. The server keeps none, and confirms who still has access.
+    /// The last peer list that the device received. The server does not store these lists, and only confirms
+    /// which of the peers still have access.
     #[serde(default)]
     pub known: Vec<WirePeer>,
 }
 
 impl WireListener {
-    /// Returns the listener with the addresses for which `is_allowed` returns true. Returns `None` if none is
-    /// left, or if the fingerprint is invalid.
-    pub fn checked(mut self, is_allowed: &dyn Fn(IpAddr) -> bool) -> Option<Self> {
+    /// Drops the addresses that `is_allowed` rejects. Returns `None` if no address remains or the fingerprint
+    /// is invalid.
+    pub fn validated(mut self, is_allowed: &dyn Fn(IpAddr) -> bool) -> Option<Self> {
         self.addresses.retain(|address| is_allowed(address.ip()));
-        self.addresses = self.addresses.iter().copied().take(ADDRESSES_MAX).collect();
+        self.addresses = self.addresses.iter().copied().take(MAX_ADDRESSES).collect();
         let digits = self.fingerprint.as_bytes();
         let is_fingerprint = digits.len() == FINGERPRINT_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
         (is_fingerprint && !self.addresses.is_empty()).then_some(self)
     }
 }
 
-/// Returns what stands for all chunks of a published file in a summary. A folder can have far more chunks
-/// than a summary has room for.
-pub fn file_mark(file: NodeId) -> ChunkId {
+/// Returns the marker that represents all chunks of a published file in a Bloom filter. Markers are needed
+/// because a folder can have far more chunks than fit in a filter.
+pub fn file_marker(file: NodeId) -> ChunkId {
     ChunkId(blake3::derive_key("larder 2026 mark of a published file", &file.0.to_le_bytes()))
 }
 
-/// Returns true for addresses in local networks, and for those of this machine. Sources: RFC 1918, RFC 4193,
-/// and RFC 6598 for those that VPNs use.
+/// Returns true for private and loopback addresses. See RFC 1918, RFC 4193, and RFC 6598 for the range that
+/// VPNs use.
 pub fn is_local(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
@@ -94,9 +97,10 @@ pub fn is_local(address: IpAddr) -> bool {
     }
 }
 
-/// Returns true if two clients seem to be in one network: both are in a local one, or they share a public
-/// address. In IPv6, the first half of an address names the network. Source: RFC 4291 § 2.5.4.
-pub fn is_one_network(one: IpAddr, other: IpAddr) -> bool {
+/// Returns true if two clients appear to be on the same network: either both addresses are private, or the
+/// clients share a public address. IPv6 addresses are compared by their 64-bit network prefix (RFC 4291
+/// § 2.5.4).
+pub fn is_same_network(one: IpAddr, other: IpAddr) -> bool {
     match (one.to_canonical(), other.to_canonical()) {
         (one, other) if is_local(one) && is_local(other) => true,
         (IpAddr::V6(one), IpAddr::V6(other)) => one.segments()[..4] == other.segments()[..4],
@@ -109,24 +113,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_keeps_few_addresses_of_local_networks() {
-        let checked = |addresses: &[&str], digits: usize| {
+    fn listener_keeps_only_a_few_local_addresses() {
+        let count_valid = |addresses: &[&str], digits: usize| {
             let addresses = addresses.iter().map(|text| text.parse().expect("it is valid")).collect();
             let listener = WireListener { addresses, fingerprint: "a".repeat(digits), publishes: false };
-            listener.checked(&is_local).map_or(0, |listener| listener.addresses.len())
+            listener.validated(&is_local).map_or(0, |listener| listener.addresses.len())
         };
         for local in ["10.0.0.1:1", "100.127.0.1:1", "127.0.0.1:1", "[fd00::1]:1", "[::ffff:10.0.0.1]:1"] {
-            assert_eq!(checked(&[local], 64), 1, "{local}");
+            assert_eq!(count_valid(&[local], 64), 1, "{local}");
         }
-        for far in ["100.128.0.1:1", "198.51.100.7:1", "169.254.169.254:80", "[2001:db8::1]:1"] {
-            assert_eq!(checked(&[far], 64), 0, "{far}");
+        for remote in ["100.128.0.1:1", "198.51.100.7:1", "169.254.169.254:80", "[2001:db8::1]:1"] {
+            assert_eq!(count_valid(&[remote], 64), 0, "{remote}");
         }
-        assert_eq!(checked(&["10.0.0.1:1"; 9], 64), ADDRESSES_MAX);
-        assert_eq!(checked(&["10.0.0.1:1"], 63), 0);
+        assert_eq!(count_valid(&["10.0.0.1:1"; 9], 64), MAX_ADDRESSES);
+        assert_eq!(count_valid(&["10.0.0.1:1"], 63), 0);
     }
 
     #[test]
-    fn clients_in_one_network_are_known_by_their_addresses() {
+    fn same_network_is_detected_from_addresses() {
         for (one, other, expected) in [
             ("192.168.1.5", "127.0.0.1", true),
             ("100.64.0.1", "100.64.9.9", true),
@@ -141,7 +145,7 @@ mod tests {
         ] {
             let [one, other]: [IpAddr; 2] =
                 [one, other].map(|address| address.parse().expect("the address is valid"));
-            assert_eq!(is_one_network(one, other), expected, "{one} and {other}");
+            assert_eq!(is_same_network(one, other), expected, "{one} and {other}");
         }
     }
 }

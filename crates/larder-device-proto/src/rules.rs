@@ -1,20 +1,21 @@
-//! The rules of a device as a server stores and sends them: text that this crate does not parse.
+//! A device's selective sync rules, as the server stores and sends them. This crate treats the rules as
+//! opaque text.
 
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-/// The rules of a device. The record in the catalog and the JSON of the protocol are the same.
+/// A device's selective sync rules. The catalog and the protocol use the same JSON encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RulesRecord {
-    /// Grows with each change; 0 if there never were any rules.
+    /// Increases with every change. 0 if rules have never been set.
     pub version: u64,
     /// One rule per line.
     pub text: String,
-    /// The user who wrote them; empty if there never were any.
+    /// The user who wrote the rules. Empty if rules have never been set.
     pub by: String,
-    /// The device on which they were written; empty for the server itself.
+    /// The device on which the rules were written. Empty if they were written on the server.
     pub on: String,
-    /// The time of the last change, in nanoseconds of Unix time, decimal.
+    /// The time of the last change in Unix nanoseconds, as a decimal string.
     pub changed: String,
 }
 
@@ -24,12 +25,12 @@ impl RulesRecord {
         serde_json::to_vec(self).expect("plain values always serialize")
     }
 
-    /// Decodes a record; without one there are no rules.
+    /// Decodes a record. A missing record yields empty rules.
     ///
     /// # Errors
-    /// `Corrupt` for an invalid record.
+    /// `Corrupt` if the record is invalid.
     pub fn decode(record: Option<&[u8]>) -> Result<Self> {
         let Some(record) = record else { return Ok(Self::default()) };
-        serde_json::from_slice(record).map_err(|e| Error::corrupt("invalid record of rules").with_source(e))
+        serde_json::from_slice(record).map_err(|e| Error::corrupt("invalid rules record").with_source(e))
     }
 }

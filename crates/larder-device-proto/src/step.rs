@@ -1,42 +1,44 @@
-//! Steps of outbox entries in JSON. An older server refuses a step that it does not know.
-//! `larder-store/src/catalog/entry_ops.rs` says what each one does there.
+//! The JSON encoding of the steps in an outbox entry. The server rejects unknown steps. See
+//! `larder-store/src/catalog/entry_ops.rs` for how the server applies each step.
 
-use crate::text::{base64_of, bytes_of, id_of, invalid_input, name_of, number, text_of};
-use crate::{WireHead, WireNode};
+use crate::text::{
+    decode_base64, escape_bytes, invalid_input, parse_name, parse_node_id, parse_number, unescape_bytes,
+};
+use crate::{WireManifestRoot, WireNode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_core::{
-    Attrs, Head, Location, NodeId, OutboxStep, Removal, Result, Timestamp, XATTR_MAX_BYTES,
-    XATTR_NAME_MAX_BYTES,
+    Attrs, Location, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, ManifestRoot, NodeId, OutboxStep, Removal,
+    Result, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
-/// A name in a folder, and the node that it must lead to, if that matters.
+/// A name in a folder and, where it matters, the node that the name is expected to refer to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireLocation {
-    /// The folder, decimal.
+    /// The folder id, as a decimal string.
     pub parent: String,
     /// The name.
     pub name: String,
-    /// The node, decimal.
+    /// The expected node id, as a decimal string.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
 
 /// The node that a rename is expected to replace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WireOver {
-    /// The node, decimal.
+pub struct WireReplacedNode {
+    /// The node id, as a decimal string.
     pub node: String,
-    /// The expected content, if it is a file.
+    /// The expected content, if the node is a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub was: Option<WireHead>,
+    pub was: Option<WireManifestRoot>,
 }
 
 /// The JSON form of an [`OutboxStep`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "the fields are those of Step")]
+#[expect(missing_docs, reason = "the fields mirror OutboxStep")]
 pub enum WireStep {
     Create {
         at: WireLocation,
@@ -45,8 +47,8 @@ pub enum WireStep {
     Content {
         node: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        was: Option<WireHead>,
-        file: WireHead,
+        was: Option<WireManifestRoot>,
+        file: WireManifestRoot,
         mtime: String,
     },
     Attrs {
@@ -77,14 +79,14 @@ pub enum WireStep {
     Unlink {
         at: WireLocation,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        was: Option<WireHead>,
+        was: Option<WireManifestRoot>,
         what: WireRemoval,
     },
     Rename {
         from: WireLocation,
         to: WireLocation,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        over: Option<WireOver>,
+        over: Option<WireReplacedNode>,
     },
     Exchange {
         a: WireLocation,
@@ -99,7 +101,7 @@ pub enum WireStep {
 /// The JSON form of a [`Removal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "the variants are those of Removal")]
+#[expect(missing_docs, reason = "the variants mirror Removal")]
 pub enum WireRemoval {
     File,
     Folder,
@@ -109,40 +111,40 @@ pub enum WireRemoval {
 impl WireLocation {
     fn new((parent, name): &Location, node: Option<NodeId>) -> Self {
         let node = node.map(|node| node.to_string());
-        Self { parent: parent.to_string(), name: text_of(name.as_bytes()), node }
+        Self { parent: parent.to_string(), name: escape_bytes(name.as_bytes()), node }
     }
 
-    fn read(&self) -> Result<Location> {
-        Ok((id_of(&self.parent)?, name_of(&self.name)?))
+    fn decode(&self) -> Result<Location> {
+        Ok((parse_node_id(&self.parent)?, parse_name(&self.name)?))
     }
 
     fn node(&self) -> Result<NodeId> {
-        id_of(self.node.as_deref().ok_or_else(|| invalid_input("a name without a node id"))?)
+        parse_node_id(self.node.as_deref().ok_or_else(|| invalid_input("a name without a node id"))?)
     }
 }
 
-fn head(wire: &Option<WireHead>) -> Result<Option<Head>> {
-    wire.as_ref().map(WireHead::read).transpose()
+fn decode_root(wire: &Option<WireManifestRoot>) -> Result<Option<ManifestRoot>> {
+    wire.as_ref().map(WireManifestRoot::decode).transpose()
 }
 
-pub(super) fn time(text: &Option<String>) -> Result<Option<Timestamp>> {
-    text.as_deref().map(|text| number(text).map(Timestamp)).transpose()
+pub(super) fn parse_time(text: &Option<String>) -> Result<Option<Timestamp>> {
+    text.as_deref().map(|text| parse_number(text).map(Timestamp)).transpose()
 }
 
 impl WireStep {
     /// Encodes `step`.
     pub fn new(step: &OutboxStep) -> Self {
-        let was = |head: &Option<Head>| head.as_ref().map(WireHead::new);
-        let nanos = |time: Option<Timestamp>| time.map(|time| time.0.to_string());
+        let was = |root: &Option<ManifestRoot>| root.as_ref().map(WireManifestRoot::new);
+        let nanos = |timestamp: Option<Timestamp>| timestamp.map(|timestamp| timestamp.0.to_string());
         match step {
             OutboxStep::Create { at, node } => WireStep::Create {
                 at: WireLocation::new(at, None),
                 node: Box::new(WireNode::new(&node.node, &node.xattrs)),
             },
-            OutboxStep::Content { node, was: before, head, mtime } => WireStep::Content {
+            OutboxStep::Content { node, was: expected, head: root, mtime } => WireStep::Content {
                 node: node.to_string(),
-                was: was(before),
-                file: WireHead::new(head),
+                was: was(expected),
+                file: WireManifestRoot::new(root),
                 mtime: mtime.0.to_string(),
             },
             OutboxStep::Attrs { node, attrs } => WireStep::Attrs {
@@ -156,15 +158,15 @@ impl WireStep {
             },
             OutboxStep::Xattr { node, name, value } => WireStep::Xattr {
                 node: node.to_string(),
-                name: text_of(name),
+                name: escape_bytes(name),
                 value: value.as_ref().map(|value| STANDARD.encode(value)),
             },
             OutboxStep::Link { node, at } => {
                 WireStep::Link { node: node.to_string(), at: WireLocation::new(at, None) }
             }
-            OutboxStep::Unlink { at, node, was: before, what } => WireStep::Unlink {
+            OutboxStep::Unlink { at, node, was: expected, what } => WireStep::Unlink {
                 at: WireLocation::new(at, Some(*node)),
-                was: was(before),
+                was: was(expected),
                 what: match what {
                     Removal::File => WireRemoval::File,
                     Removal::Folder => WireRemoval::Folder,
@@ -174,7 +176,9 @@ impl WireStep {
             OutboxStep::Rename { node, from, to, over } => WireStep::Rename {
                 from: WireLocation::new(from, Some(*node)),
                 to: WireLocation::new(to, None),
-                over: over.as_ref().map(|(node, head)| WireOver { node: node.to_string(), was: was(head) }),
+                over: over
+                    .as_ref()
+                    .map(|(node, root)| WireReplacedNode { node: node.to_string(), was: was(root) }),
             },
             OutboxStep::Exchange { a, b } => WireStep::Exchange {
                 a: WireLocation::new(&a.0, Some(a.1)),
@@ -190,45 +194,48 @@ impl WireStep {
     ///
     /// # Errors
     /// `Corrupt` for anything that a Larder device would not send.
-    pub fn read(&self) -> Result<OutboxStep> {
+    pub fn decode(&self) -> Result<OutboxStep> {
         Ok(match self {
             WireStep::Create { at, node } => {
-                let node = node.read()?;
+                let node = node.decode()?;
                 if node.node.id == NodeId::ROOT {
                     return Err(invalid_input("a second root"));
                 }
-                OutboxStep::Create { at: at.read()?, node: Box::new(node) }
+                OutboxStep::Create { at: at.decode()?, node: Box::new(node) }
             }
             WireStep::Content { node, was, file, mtime } => OutboxStep::Content {
-                node: id_of(node)?,
-                was: head(was)?,
-                head: file.read()?,
-                mtime: Timestamp(number(mtime)?),
+                node: parse_node_id(node)?,
+                was: decode_root(was)?,
+                head: file.decode()?,
+                mtime: Timestamp(parse_number(mtime)?),
             },
             WireStep::Attrs { node, mode, uid, gid, atime, mtime, btime } => {
                 let uid = *uid;
                 let gid = *gid;
                 let mode = mode.map(|mode| mode & 0o7777);
-                let atime = time(atime)?;
-                let mtime = time(mtime)?;
-                let btime = time(btime)?;
-                OutboxStep::Attrs { node: id_of(node)?, attrs: Attrs { mode, uid, gid, atime, mtime, btime } }
+                let atime = parse_time(atime)?;
+                let mtime = parse_time(mtime)?;
+                let btime = parse_time(btime)?;
+                OutboxStep::Attrs {
+                    node: parse_node_id(node)?,
+                    attrs: Attrs { mode, uid, gid, atime, mtime, btime },
+                }
             }
             WireStep::Xattr { node, name, value } => {
-                let name = bytes_of(name)?;
-                let value = value.as_deref().map(base64_of).transpose()?;
-                let is_one = (1..=XATTR_NAME_MAX_BYTES).contains(&name.len())
-                    && value.as_ref().is_none_or(|value| value.len() <= XATTR_MAX_BYTES);
-                if !is_one {
+                let name = unescape_bytes(name)?;
+                let value = value.as_deref().map(decode_base64).transpose()?;
+                let is_valid = (1..=MAX_XATTR_NAME_BYTES).contains(&name.len())
+                    && value.as_ref().is_none_or(|value| value.len() <= MAX_XATTR_BYTES);
+                if !is_valid {
                     return Err(invalid_input("an invalid attribute"));
                 }
-                OutboxStep::Xattr { node: id_of(node)?, name, value }
+                OutboxStep::Xattr { node: parse_node_id(node)?, name, value }
             }
-            WireStep::Link { node, at } => OutboxStep::Link { node: id_of(node)?, at: at.read()? },
+            WireStep::Link { node, at } => OutboxStep::Link { node: parse_node_id(node)?, at: at.decode()? },
             WireStep::Unlink { at, was, what } => OutboxStep::Unlink {
-                at: at.read()?,
+                at: at.decode()?,
                 node: at.node()?,
-                was: head(was)?,
+                was: decode_root(was)?,
                 what: match what {
                     WireRemoval::File => Removal::File,
                     WireRemoval::Folder => Removal::Folder,
@@ -237,14 +244,19 @@ impl WireStep {
             },
             WireStep::Rename { from, to, over } => OutboxStep::Rename {
                 node: from.node()?,
-                from: from.read()?,
-                to: to.read()?,
-                over: over.as_ref().map(|over| Ok((id_of(&over.node)?, head(&over.was)?))).transpose()?,
+                from: from.decode()?,
+                to: to.decode()?,
+                over: over
+                    .as_ref()
+                    .map(|over| Ok((parse_node_id(&over.node)?, decode_root(&over.was)?)))
+                    .transpose()?,
             },
             WireStep::Exchange { a, b } => {
-                OutboxStep::Exchange { a: (a.read()?, a.node()?), b: (b.read()?, b.node()?) }
+                OutboxStep::Exchange { a: (a.decode()?, a.node()?), b: (b.decode()?, b.node()?) }
             }
-            WireStep::Undelete { node, to } => OutboxStep::Undelete { node: id_of(node)?, to: to.read()? },
+            WireStep::Undelete { node, to } => {
+                OutboxStep::Undelete { node: parse_node_id(node)?, to: to.decode()? }
+            }
         })
     }
 }
@@ -254,11 +266,11 @@ mod tests {
     use super::*;
     use crate::WireOutboxEntry;
     use larder_core::{
-        Name, Node, NodeContent, NodeKind, NodeTimes, NodeWithXattrs, OpId, OutboxEntry, STEPS_MAX,
+        MAX_STEPS, Name, Node, NodeContent, NodeKind, NodeTimes, NodeWithXattrs, OpId, OutboxEntry,
     };
     use larder_testkit::fuzz;
 
-    fn spot(name: &str) -> Location {
+    fn location(name: &str) -> Location {
         (NodeId(7), Name::new(name).expect("the name is valid"))
     }
 
@@ -276,66 +288,68 @@ mod tests {
             ctime: Timestamp(3),
             btime: Timestamp(4),
             parent: NodeId(7),
-            name: Some(spot("a%").1),
+            name: Some(location("a%").1),
             draft: false,
-            content: NodeContent::File(Head::default()),
+            content: NodeContent::File(ManifestRoot::default()),
         };
         Box::new(NodeWithXattrs::new(node, vec![(b"user.a".to_vec(), vec![255])]))
     }
 
     fn entry() -> OutboxEntry {
         let node = NodeId(9);
-        let head = Head::default();
-        let was = Some(Head::default());
+        let root = ManifestRoot::default();
+        let was = Some(ManifestRoot::default());
         let attrs = Attrs { mode: Some(0o600), mtime: Some(Timestamp(5)), ..Attrs::default() };
         let steps = vec![
-            OutboxStep::Create { at: spot("a%"), node: file() },
-            OutboxStep::Content { node, was: was.clone(), head, mtime: Timestamp(6) },
+            OutboxStep::Create { at: location("a%"), node: file() },
+            OutboxStep::Content { node, was: was.clone(), head: root, mtime: Timestamp(6) },
             OutboxStep::Attrs { node, attrs },
             OutboxStep::Xattr { node, name: b"user.b".to_vec(), value: None },
-            OutboxStep::Link { node, at: spot("b") },
-            OutboxStep::Unlink { at: spot("b"), node, was: was.clone(), what: Removal::Tree },
-            OutboxStep::Rename { node, from: spot("a"), to: spot("c"), over: Some((NodeId(8), was)) },
-            OutboxStep::Exchange { a: (spot("c"), node), b: (spot("d"), NodeId(8)) },
-            OutboxStep::Undelete { node, to: spot("e") },
+            OutboxStep::Link { node, at: location("b") },
+            OutboxStep::Unlink { at: location("b"), node, was: was.clone(), what: Removal::Tree },
+            OutboxStep::Rename { node, from: location("a"), to: location("c"), over: Some((NodeId(8), was)) },
+            OutboxStep::Exchange { a: (location("c"), node), b: (location("d"), NodeId(8)) },
+            OutboxStep::Undelete { node, to: location("e") },
         ];
-        let seen = Some(Timestamp(7));
+        let base_ctime = Some(Timestamp(7));
         let times = vec![
-            NodeTimes { node, seen, mtime: Some(Timestamp(-8)), ctime: Timestamp(9) },
-            NodeTimes { node: NodeId(8), seen: None, mtime: None, ctime: Timestamp(9) },
+            NodeTimes { node, base_ctime, mtime: Some(Timestamp(-8)), ctime: Timestamp(9) },
+            NodeTimes { node: NodeId(8), base_ctime: None, mtime: None, ctime: Timestamp(9) },
         ];
         OutboxEntry { op_id: OpId(0xab), steps, times }
     }
 
     #[test]
-    fn an_entry_comes_back() {
-        let json = serde_json::to_string(&WireOutboxEntry::new(&entry())).expect("plain values become JSON");
-        let back: WireOutboxEntry = serde_json::from_str(&json).expect("what was written");
-        assert_eq!(back.read().expect("the entry is valid"), entry());
+    fn entry_round_trips() {
+        let json =
+            serde_json::to_string(&WireOutboxEntry::new(&entry())).expect("plain values always serialize");
+        let parsed: WireOutboxEntry = serde_json::from_str(&json).expect("the JSON parses");
+        assert_eq!(parsed.decode().expect("the entry is valid"), entry());
     }
 
     #[test]
-    fn steps_are_golden() {
+    fn steps_match_golden_json() {
         let steps = WireOutboxEntry::new(&entry()).steps;
-        let json = |at: usize| serde_json::to_string(&steps[at]).expect("plain values become JSON");
-        let head = r#"{"size":"0","allocated":"0","depth":0,"extents":""}"#;
+        let json =
+            |index: usize| serde_json::to_string(&steps[index]).expect("plain values always serialize");
+        let root = r#"{"size":"0","allocated":"0","depth":0,"extents":""}"#;
         assert_eq!(
             json(1),
-            format!(r#"{{"content":{{"node":"9","was":{head},"file":{head},"mtime":"6"}}}}"#)
+            format!(r#"{{"content":{{"node":"9","was":{root},"file":{root},"mtime":"6"}}}}"#)
         );
         assert_eq!(json(2), r#"{"attrs":{"node":"9","mode":384,"mtime":"5"}}"#);
         assert_eq!(
             json(6),
             [
                 r#"{"rename":{"from":{"parent":"7","name":"a","node":"9"},"to":{"parent":"7","name":"c"},"#,
-                &format!(r#""over":{{"node":"8","was":{head}}}}}}}"#),
+                &format!(r#""over":{{"node":"8","was":{root}}}}}}}"#),
             ]
             .concat()
         );
         assert_eq!(
             json(5),
             format!(
-                r#"{{"unlink":{{"at":{{"parent":"7","name":"b","node":"9"}},"was":{head},"what":"tree"}}}}"#
+                r#"{{"unlink":{{"at":{{"parent":"7","name":"b","node":"9"}},"was":{root},"what":"tree"}}}}"#
             )
         );
     }
@@ -345,11 +359,11 @@ mod tests {
         let good = WireOutboxEntry::new(&entry());
         let bad: [fn(&mut WireOutboxEntry); 8] = [
             |e| e.times[0].ctime = "soon".into(),
-            |e| e.times = vec![e.times[0].clone(); 4 * STEPS_MAX + 1],
+            |e| e.times = vec![e.times[0].clone(); 4 * MAX_STEPS + 1],
             |e| e.op = "x".repeat(32),
             |e| e.op.truncate(31),
             |e| e.steps.clear(),
-            |e| e.steps = vec![e.steps[2].clone(); STEPS_MAX + 1],
+            |e| e.steps = vec![e.steps[2].clone(); MAX_STEPS + 1],
             |e| match &mut e.steps[4] {
                 WireStep::Link { at, .. } => at.name = "..".into(),
                 _ => unreachable!("the fifth step links"),
@@ -359,11 +373,11 @@ mod tests {
                 _ => unreachable!("the sixth step unlinks"),
             },
         ];
-        for spoil in bad {
+        for corrupt in bad {
             let mut entry = good.clone();
-            spoil(&mut entry);
+            corrupt(&mut entry);
             assert_eq!(
-                entry.read().expect_err("the entry is spoiled").kind(),
+                entry.decode().expect_err("the entry is corrupt").kind(),
                 larder_core::ErrorKind::Corrupt,
                 "{entry:?}"
             );
@@ -371,12 +385,13 @@ mod tests {
     }
 
     #[test]
-    fn no_entry_of_a_device_panics_and_valid_ones_stay_valid() {
-        let json = serde_json::to_string(&WireOutboxEntry::new(&entry())).expect("plain values become JSON");
+    fn fuzzed_entries_never_panic_and_valid_ones_stay_valid() {
+        let json =
+            serde_json::to_string(&WireOutboxEntry::new(&entry())).expect("plain values always serialize");
         fuzz(&[json], |json| {
             let Ok(wire) = serde_json::from_slice::<WireOutboxEntry>(json) else { return };
-            let Ok(entry) = wire.read() else { return };
-            assert!(WireOutboxEntry::new(&entry).read().is_ok());
+            let Ok(entry) = wire.decode() else { return };
+            assert!(WireOutboxEntry::new(&entry).decode().is_ok());
         });
     }
 }

@@ -1,19 +1,19 @@
-//! Names, numbers, cursors and bytes as JSON text. The errors say that the other side is wrong, so code that
-//! reads the input of users replaces them.
+//! Encodes names, numbers, cursors and bytes as JSON strings. The error messages blame the remote side, so
+//! callers that parse user input should replace them.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use larder_core::{ChunkId, Cursor, Error, Name, NodeId, Result, percent};
 use std::borrow::Cow;
 
-/// Encodes bytes as text; `%` and every byte outside UTF-8 become `%XX`.
-pub fn text_of(bytes: &[u8]) -> String {
+/// Encodes bytes as a string, escaping `%` and any byte that is not valid UTF-8 as `%XX`.
+pub fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter {
+        for character in chunk.valid().chars() {
+            match character {
                 '%' => text.push_str("%25"),
-                letter => text.push(letter),
+                character => text.push(character),
             }
         }
         chunk.invalid().iter().for_each(|byte| text.push_str(&format!("%{byte:02X}")));
@@ -21,11 +21,11 @@ pub fn text_of(bytes: &[u8]) -> String {
     text
 }
 
-/// Decodes the result of [`text_of`].
+/// Decodes the result of [`escape_bytes`].
 ///
 /// # Errors
 /// `Corrupt` for a `%` without two hexadecimal digits.
-pub fn bytes_of(text: &str) -> Result<Vec<u8>> {
+pub fn unescape_bytes(text: &str) -> Result<Vec<u8>> {
     let bytes = percent::decoded(text.as_bytes()).map(Cow::into_owned);
     bytes.map_err(|_| invalid_input("a % without two hexadecimal digits"))
 }
@@ -34,62 +34,62 @@ pub fn bytes_of(text: &str) -> Result<Vec<u8>> {
 ///
 /// # Errors
 /// `Corrupt` for an invalid name: `..`, a slash, NUL, or more than 255 bytes.
-pub fn name_of(text: &str) -> Result<Name> {
-    Name::new(bytes_of(text)?).map_err(|error| invalid_input("an invalid name").with_source(error))
+pub fn parse_name(text: &str) -> Result<Name> {
+    Name::new(unescape_bytes(text)?).map_err(|error| invalid_input("an invalid name").with_source(error))
 }
 
-/// Decodes the id of a node.
+/// Decodes a node id.
 ///
 /// # Errors
-/// `Corrupt` for an invalid id.
-pub(super) fn id_of(text: &str) -> Result<NodeId> {
-    number(text)
+/// `Corrupt` if the id is invalid.
+pub(super) fn parse_node_id(text: &str) -> Result<NodeId> {
+    parse_number(text)
         .map(NodeId)
         .and_then(|id| if id.0 == 0 { Err(invalid_input("an invalid node id")) } else { Ok(id) })
 }
 
-/// Decodes a hash in hexadecimal digits.
+/// Decodes a hex-encoded hash.
 ///
 /// # Errors
-/// `Corrupt` for anything else.
-pub(super) fn hash_of(text: &str) -> Result<ChunkId> {
+/// `Corrupt` if `text` is not a valid hash.
+pub(super) fn parse_hash(text: &str) -> Result<ChunkId> {
     let hash = blake3::Hash::from_hex(text).map(|hash| ChunkId(*hash.as_bytes()));
     hash.map_err(|error| invalid_input("an invalid hash").with_source(error))
 }
 
-/// Decodes a decimal number.
+/// Parses a decimal number.
 ///
 /// # Errors
-/// `Corrupt` for anything else.
-pub fn number<T: std::str::FromStr>(text: &str) -> Result<T> {
+/// `Corrupt` if `text` is not a valid number.
+pub fn parse_number<T: std::str::FromStr>(text: &str) -> Result<T> {
     text.parse().map_err(|_| invalid_input("an invalid number"))
 }
 
 /// Encodes a cursor.
-pub fn cursor_text(cursor: &Cursor) -> String {
+pub fn encode_cursor(cursor: &Cursor) -> String {
     URL_SAFE_NO_PAD.encode(&cursor.0)
 }
 
-/// Decodes the result of [`cursor_text`].
+/// Decodes the result of [`encode_cursor`].
 ///
 /// # Errors
-/// `Corrupt` for anything else.
-pub fn cursor_of(text: &str) -> Result<Cursor> {
+/// `Corrupt` if `text` is not unpadded URL-safe base64.
+pub fn parse_cursor(text: &str) -> Result<Cursor> {
     let bytes = URL_SAFE_NO_PAD.decode(text);
     bytes.map(Cursor).map_err(|error| invalid_input("an invalid cursor").with_source(error))
 }
 
-/// Decodes base64 with padding.
+/// Decodes padded base64.
 ///
 /// # Errors
-/// `Corrupt` for anything else.
-pub(super) fn base64_of(text: &str) -> Result<Vec<u8>> {
+/// `Corrupt` if `text` is not valid base64.
+pub(super) fn decode_base64(text: &str) -> Result<Vec<u8>> {
     STANDARD.decode(text).map_err(|error| invalid_input("invalid base64").with_source(error))
 }
 
-/// Returns the error for input that no Larder program would send.
-pub(super) fn invalid_input(what: &str) -> Error {
-    Error::corrupt(format!("the other side sent {what}"))
+/// Returns the error for input that no Larder client or server would send.
+pub(super) fn invalid_input(description: &str) -> Error {
+    Error::corrupt(format!("the other side sent {description}"))
 }
 
 #[cfg(test)]
@@ -98,16 +98,18 @@ mod tests {
     use larder_testkit::{fuzz, fuzz_text};
 
     #[test]
-    fn any_bytes_become_text_and_come_back() {
+    fn arbitrary_bytes_round_trip() {
         for bytes in [&b""[..], b"%", b"%41", b"\xff%\xc3\xa4\xc3", "ä€%".as_bytes(), &[0, 255, 254]] {
-            assert_eq!(bytes_of(&text_of(bytes)).expect("the text is valid"), bytes);
+            assert_eq!(unescape_bytes(&escape_bytes(bytes)).expect("the text is valid"), bytes);
         }
     }
 
     #[test]
-    fn no_name_panics_and_all_bytes_come_back() {
+    fn fuzzed_names_never_panic_and_bytes_round_trip() {
         let texts = ["50%25 %C3%A4%FF", "\u{e4}/%2F"];
-        fuzz(&texts, |bytes| assert_eq!(bytes_of(&text_of(bytes)).expect("the text is valid"), bytes));
-        fuzz_text(&texts, name_of);
+        fuzz(&texts, |bytes| {
+            assert_eq!(unescape_bytes(&escape_bytes(bytes)).expect("the text is valid"), bytes)
+        });
+        fuzz_text(&texts, parse_name);
     }
 }

@@ -1,8 +1,9 @@
-//! A token bucket for bytes, built on governor, which counts cells.
+//! A byte-based token bucket built on `governor`, which calls its tokens cells.
 //!
-//! One byte per cell does not work: governor keeps whole nanoseconds per cell, so 500 MiB/s came
-//! out 76 % too fast. Here a cell is the bytes of 1/10,000 s, and the part of a cell that a charge
-//! leaves over is carried into the next charge. Only [`crate::throttle`] uses this module.
+//! Using one cell per byte does not work: `governor` stores whole nanoseconds per cell, so a 500 MiB/s limit
+//! ran 76% too fast. Instead, a cell is the number of bytes allowed in 1/10,000 s, and any fraction of a cell
+//! is carried over to the next charge. A *grant* is the largest number of bytes that a single charge can
+//! take. [`crate::rate_limit`] builds on this module.
 
 use crate::{Rate, Tick};
 use governor::clock::Clock;
@@ -15,21 +16,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Cells per second: few enough that a cell's duration in nanoseconds is exact to 0.1 %, and enough
-/// that a piece has several cells.
+/// Cells per second. Low enough that a cell's duration in nanoseconds is accurate to 0.1%, and high enough
+/// that one grant spans several cells.
 const CELLS_PER_S: u64 = 10_000;
-/// Extra capacity beyond two pieces, as the time that it takes to fill. It makes up for a task that
-/// woke up late.
+/// The bucket's capacity in addition to two grants, expressed as the time that it takes to fill. Compensates
+/// for tasks that wake up late.
 const SLACK: Duration = Duration::from_millis(100);
 
-/// A bucket that fills at a given rate. One charge takes at most one piece.
+/// A token bucket that fills at a fixed rate. A single charge takes at most one grant of `grant_bytes`.
 pub struct Bucket {
     limiter: RateLimiter<NotKeyed, InMemoryState, ManualClock, NoOpMiddleware<Nanos>>,
     clock: ManualClock,
     cell_bytes: u64,
-    piece_bytes: u64,
+    grant_bytes: u64,
     burst_cells: u32,
-    /// Bytes charged that do not fill a cell yet.
+    /// Bytes that have been charged, but do not add up to a whole cell yet.
     carry_bytes: u64,
     /// Bytes taken from the limiter and not spent yet.
     reserved_bytes: u64,
@@ -39,7 +40,7 @@ impl Bucket {
     /// Creates an empty bucket that starts to fill at `now`.
     pub fn new(rate: Rate, now: Tick) -> Self {
         let cell_bytes = (rate.bytes_per_s() / CELLS_PER_S).max(1);
-        let piece_bytes = piece_bytes(rate);
+        let piece_bytes = grant_bytes(rate);
         let slack_bytes = (u128::from(rate.bytes_per_s()) * SLACK.as_millis() / 1000) as u64;
         let burst_cells = u32::try_from((2 * piece_bytes + slack_bytes) / cell_bytes + 2).unwrap_or(u32::MAX);
         let period = Duration::from_nanos(
@@ -53,7 +54,7 @@ impl Bucket {
             limiter: RateLimiter::direct_with_clock(quota, clock.clone()),
             clock,
             cell_bytes,
-            piece_bytes,
+            grant_bytes: piece_bytes,
             burst_cells,
             carry_bytes: 0,
             reserved_bytes: 0,
@@ -62,9 +63,9 @@ impl Bucket {
         bucket
     }
 
-    /// Returns the most bytes of one charge.
-    pub fn piece_bytes(&self) -> u64 {
-        self.piece_bytes
+    /// Returns the grant size, which is the maximum number of bytes per charge.
+    pub fn grant_bytes(&self) -> u64 {
+        self.grant_bytes
     }
 
     /// Returns the time that an empty bucket takes to fill.
@@ -72,27 +73,27 @@ impl Bucket {
         Duration::from_secs_f64(self.burst_cells as f64 * self.cell_bytes as f64 / rate.bytes_per_s() as f64)
     }
 
-    /// Reserves `bytes`, at most one piece, for the next [`Bucket::spend`]. The reservation stays
-    /// if another bucket of the same request is empty, so asking again charges nothing more.
+    /// Reserves `bytes`, up to the grant size, for the next [`Bucket::spend`]. The reservation persists if
+    /// the request is blocked on another bucket, so a retry is not charged twice.
     ///
     /// # Errors
-    /// The tick at which to try again.
+    /// Returns the tick at which to retry if the bucket has too few tokens.
     pub fn reserve(&mut self, bytes: u64, now: Tick) -> Result<(), Tick> {
         self.clock.set(now);
-        let bytes = bytes.min(self.piece_bytes);
+        let bytes = bytes.min(self.grant_bytes);
         let Some(missing) = bytes.checked_sub(self.reserved_bytes).filter(|missing| *missing > 0) else {
             return Ok(());
         };
-        let due = self.carry_bytes + missing;
-        let cells = u32::try_from(due / self.cell_bytes).unwrap_or(u32::MAX);
+        let owed_bytes = self.carry_bytes + missing;
+        let cells = u32::try_from(owed_bytes / self.cell_bytes).unwrap_or(u32::MAX);
         if let Some(cells) = NonZeroU32::new(cells) {
             match self.limiter.check_n(cells) {
                 Ok(Ok(())) => {}
                 Ok(Err(until)) => return Err(Tick(until.earliest_possible().as_u64())),
-                Err(_) => unreachable!("a piece and the carry fit the burst of two pieces"),
+                Err(_) => unreachable!("one grant plus the carry fits in a burst of two grants"),
             }
         }
-        self.carry_bytes = due % self.cell_bytes;
+        self.carry_bytes = owed_bytes % self.cell_bytes;
         self.reserved_bytes = bytes;
         Ok(())
     }
@@ -102,11 +103,11 @@ impl Bucket {
         self.reserved_bytes = self.reserved_bytes.saturating_sub(bytes);
     }
 
-    /// Reduces the contents to one piece. Called after a pause, so that a pause does not allow a burst.
+    /// Drains the bucket down to one grant. Called after a pause to prevent a burst.
     pub fn limit_burst(&self, now: Tick) {
         self.clock.set(now);
-        let piece_cells = u32::try_from(self.piece_bytes / self.cell_bytes + 1).unwrap_or(u32::MAX);
-        self.drain(self.burst_cells.saturating_sub(piece_cells));
+        let grant_cells = u32::try_from(self.grant_bytes / self.cell_bytes + 1).unwrap_or(u32::MAX);
+        self.drain(self.burst_cells.saturating_sub(grant_cells));
     }
 
     fn drain(&self, cells: u32) {
@@ -117,9 +118,9 @@ impl Bucket {
     }
 }
 
-/// Returns the bytes granted at a time. Small at low rates, so that eight streams at 64 KiB/s still
-/// take turns twice a second; large at high rates, so that granting costs little.
-fn piece_bytes(rate: Rate) -> u64 {
+/// Returns the grant size for a rate. Grants are small at low rates, so that eight streams sharing 64 KiB/s
+/// each get a turn twice a second, and large at high rates to reduce overhead.
+fn grant_bytes(rate: Rate) -> u64 {
     match rate.bytes_per_s() {
         0..0x4_0000 => 4 << 10,
         0x4_0000..0x10_0000 => 16 << 10,
@@ -127,7 +128,7 @@ fn piece_bytes(rate: Rate) -> u64 {
     }
 }
 
-/// The clock that governor reads. It shows the tick of the latest call.
+/// The clock that `governor` reads. It reports the tick passed to the most recent call.
 #[derive(Clone, Debug)]
 struct ManualClock(Arc<AtomicU64>);
 

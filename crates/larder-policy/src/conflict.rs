@@ -1,36 +1,36 @@
-//! The policies for files that were changed both on a device and at its server. They only choose a side.
-//! `larder_sync::conflict` applies them to mounts, and `folder_sync` to synchronised folders.
+//! Policies for files that changed on both a device and its server. A policy only picks a side:
+//! `larder_sync::conflict` applies the result to mounts, and `folder_sync` applies it to synced folders.
 
 use larder_core::Timestamp;
 
-/// The policy that chooses the content of a file after both sides changed it. The other content becomes a
-/// conflict copy or a version in the history, so none is lost.
+/// Decides which content wins when both sides changed a file. The losing content is preserved as a conflict
+/// copy or as a version in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ConflictPolicy {
-    /// The server's; the device's becomes a conflict copy beside it.
+    /// The server's content keeps the name, and the device's content becomes a conflict copy next to it.
     #[default]
     KeepBoth,
-    /// The one with the later mtime; the server's if they are equal.
+    /// The content with the later mtime wins. Ties go to the server.
     KeepNewest,
-    /// The device's.
+    /// The device's content wins.
     KeepLocal,
-    /// The server's.
+    /// The server's content wins.
     KeepServer,
 }
 
 impl ConflictPolicy {
-    /// Returns the side whose content a file gets; `None` for both.
-    pub fn choose(self, here: Timestamp, there: Timestamp) -> Option<Side> {
+    /// Returns the winning side given the local and remote mtimes, or `None` to keep both.
+    pub fn choose(self, local: Timestamp, remote: Timestamp) -> Option<Side> {
         match self {
             ConflictPolicy::KeepBoth => None,
             ConflictPolicy::KeepLocal => Some(Side::Local),
-            ConflictPolicy::KeepNewest if here > there => Some(Side::Local),
+            ConflictPolicy::KeepNewest if local > remote => Some(Side::Local),
             ConflictPolicy::KeepNewest | ConflictPolicy::KeepServer => Some(Side::Remote),
         }
     }
 }
 
-/// One of the two places of a file.
+/// One of the two sides being synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Side {
     /// This device.
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_policy_keeps_the_content_it_names() {
+    fn each_policy_chooses_the_expected_side() {
         let old = Timestamp(1);
         let new = Timestamp(2);
         let all = [
@@ -66,11 +66,11 @@ mod tests {
             ConflictPolicy::KeepLocal,
             ConflictPolicy::KeepServer,
         ];
-        let chosen = |here, there| all.map(|policy| policy.choose(here, there));
-        let here = Some(Side::Local);
-        let there = Some(Side::Remote);
-        assert_eq!(chosen(new, old), [None, here, here, there]);
-        assert_eq!(chosen(old, new), [None, there, here, there]);
-        assert_eq!(chosen(old, old), [None, there, here, there]);
+        let chosen = |local, remote| all.map(|policy| policy.choose(local, remote));
+        let local = Some(Side::Local);
+        let remote = Some(Side::Remote);
+        assert_eq!(chosen(new, old), [None, local, local, remote]);
+        assert_eq!(chosen(old, new), [None, remote, local, remote]);
+        assert_eq!(chosen(old, old), [None, remote, local, remote]);
     }
 }

@@ -1,60 +1,64 @@
-//! Known time: the one rule for a clock that leaps. History, the trash and all else that ends by age use it.
+//! Known time: a clock that is protected against wall clock jumps. History, the trash and everything else
+//! that expires by age use it.
 //!
-//! A clock may be wrong by years, for a moment or from boot on. So while a machine runs, only its uptime
-//! counts. The clock shows just how long the machine was off: right after a boot it may be ahead, up to a
-//! limit. A clock that is behind never sets known time back.
+//! The wall clock may be off by years, either briefly or since boot. While the machine is running, known time
+//! therefore advances only with uptime. The wall clock is used only to learn how long the machine was off:
+//! shortly after boot, known time may jump forward to it, up to a limit. Known time never moves backward.
 //!
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
 use larder_core::{DAY_NS, HOUR_NS, Timestamp};
 
-/// The most by which a clock may leap in one boot, however long things are kept.
-const LEAP_MAX_NS: i64 = 15 * DAY_NS;
-/// The uptime until which the clock may leap again. A machine whose clock stops without power gets the time
-/// from the network some minutes after a boot. The first purge, an hour after the start, still notices that.
-const BOOTING_NS: i64 = 2 * HOUR_NS;
+/// Maximum total clock jump accepted per boot, regardless of the retention period.
+const MAX_JUMP_NS: i64 = 15 * DAY_NS;
+/// Clock jumps are accepted until this uptime. A machine without a battery-backed clock gets the time from
+/// the network a few minutes after boot, and the first purge, an hour after startup, still has to pick up
+/// that correction.
+const BOOT_WINDOW_NS: i64 = 2 * HOUR_NS;
 
-/// Returns how far a clock may leap in one boot, so that a wrong one costs at most the older half of what is
-/// kept for `kept_ns`. If nothing is kept, the general limit applies.
-pub fn leap_max_ns(kept_ns: i64) -> i64 {
-    if kept_ns == 0 { LEAP_MAX_NS } else { (kept_ns / 2).min(LEAP_MAX_NS) }
+/// Returns the maximum clock jump per boot for a retention period of `retention_ns`, chosen so that a wrong
+/// clock expires at most the older half of the retained data. If `retention_ns` is 0, the global limit
+/// applies.
+pub fn max_jump_ns(retention_ns: i64) -> i64 {
+    if retention_ns == 0 { MAX_JUMP_NS } else { (retention_ns / 2).min(MAX_JUMP_NS) }
 }
 
-/// A lower bound of the real time that a wrongly set clock cannot move far.
+/// A lower bound on the real time. A misconfigured wall clock can move it only by a limited amount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KnownTime {
-    /// The time at the last comparison with the clock.
+    /// The known time at the last comparison with the wall clock.
     pub at: Timestamp,
-    /// The uptime then; `None` if that was in another boot.
+    /// The uptime at that comparison, or `None` if it happened in an earlier boot.
     pub uptime_ns: Option<i64>,
-    /// The sum of the leaps that were accepted in this boot.
-    pub leapt_ns: i64,
+    /// The total of the clock jumps accepted in this boot.
+    pub jumped_ns: i64,
 }
 
 impl KnownTime {
-    /// Returns a time that was known before this boot.
+    /// Creates a known time from a value recorded before this boot.
     pub fn new(at: Timestamp) -> Self {
-        Self { at, uptime_ns: None, leapt_ns: 0 }
+        Self { at, uptime_ns: None, jumped_ns: 0 }
     }
 
-    /// Returns the time by uptime alone.
-    pub fn by_uptime(&self, uptime_ns: i64) -> Timestamp {
-        let passed_ns = self.uptime_ns.map_or(0, |last_ns| uptime_ns.saturating_sub(last_ns).max(0));
-        Timestamp(self.at.0.saturating_add(passed_ns))
+    /// Returns the known time, advanced by uptime only.
+    pub fn advanced_by_uptime(&self, uptime_ns: i64) -> Timestamp {
+        let elapsed_ns = self.uptime_ns.map_or(0, |last_ns| uptime_ns.saturating_sub(last_ns).max(0));
+        Timestamp(self.at.0.saturating_add(elapsed_ns))
     }
 
-    /// Advances by uptime, and then to the clock `now` if that may leap: at the first call in a boot and in
-    /// the first two hours, by at most `leap_max_ns` in total. Returns by how much the clock is still ahead.
-    pub fn advance(&mut self, now: Timestamp, uptime_ns: i64, leap_max_ns: i64) -> i64 {
-        self.at = self.by_uptime(uptime_ns);
-        let is_booting = self.uptime_ns.replace(uptime_ns).is_none() || uptime_ns < BOOTING_NS;
+    /// Advances by uptime, and then jumps to the wall clock time `now` if allowed. Jumps are allowed on the
+    /// first call after a boot and during the first two hours of uptime, up to `max_jump_ns` in total.
+    /// Returns how far the wall clock is still ahead.
+    pub fn advance(&mut self, now: Timestamp, uptime_ns: i64, max_jump_ns: i64) -> i64 {
+        self.at = self.advanced_by_uptime(uptime_ns);
+        let is_booting = self.uptime_ns.replace(uptime_ns).is_none() || uptime_ns < BOOT_WINDOW_NS;
         let ahead_ns = now.0.saturating_sub(self.at.0).max(0);
-        let leapt_ns = self.leapt_ns.saturating_add(ahead_ns);
-        if !is_booting || leapt_ns > leap_max_ns {
+        let jumped_ns = self.jumped_ns.saturating_add(ahead_ns);
+        if !is_booting || jumped_ns > max_jump_ns {
             return ahead_ns;
         }
         self.at = self.at.max(now);
-        self.leapt_ns = leapt_ns;
+        self.jumped_ns = jumped_ns;
         0
     }
 }
@@ -63,16 +67,16 @@ impl KnownTime {
 mod tests {
     use super::*;
 
-    /// Returns known time afterwards, and by how much the clock is ahead of it.
-    fn advance(known: &mut KnownTime, now_ns: i64, uptime_ns: i64) -> (i64, i64) {
-        let ahead_ns = known.advance(Timestamp(now_ns), uptime_ns, 2 * DAY_NS);
-        (known.at.0, ahead_ns)
+    /// Returns the new known time, and how far the wall clock is ahead of it.
+    fn advance(known_time: &mut KnownTime, now_ns: i64, uptime_ns: i64) -> (i64, i64) {
+        let ahead_ns = known_time.advance(Timestamp(now_ns), uptime_ns, 2 * DAY_NS);
+        (known_time.at.0, ahead_ns)
     }
 
     #[test]
-    fn after_a_boot_only_a_bounded_leap_is_accepted() {
+    fn clock_jump_after_boot_is_bounded() {
         let booted = || KnownTime::new(Timestamp(10 * DAY_NS));
-        // One day later, slightly behind, far behind, and further ahead than is accepted.
+        // The wall clock is one day ahead, slightly behind, far behind, and too far ahead to be accepted.
         for (now, known, ahead) in [(11, 11, 0), (9, 10, 0), (-400, 10, 0), (410, 10, 400)] {
             assert_eq!(advance(&mut booted(), now * DAY_NS, 0), (known * DAY_NS, ahead * DAY_NS));
         }
@@ -83,28 +87,28 @@ mod tests {
     }
 
     #[test]
-    fn clock_steps_use_one_shared_allowance() {
-        let known = &mut KnownTime::new(Timestamp(0));
-        assert_eq!(advance(known, DAY_NS, 0), (DAY_NS, 0));
-        assert_eq!(advance(known, 2 * DAY_NS, 0), (2 * DAY_NS, 0));
-        assert_eq!(advance(known, 3 * DAY_NS, 0), (2 * DAY_NS, DAY_NS));
+    fn clock_jumps_share_one_allowance() {
+        let known_time = &mut KnownTime::new(Timestamp(0));
+        assert_eq!(advance(known_time, DAY_NS, 0), (DAY_NS, 0));
+        assert_eq!(advance(known_time, 2 * DAY_NS, 0), (2 * DAY_NS, 0));
+        assert_eq!(advance(known_time, 3 * DAY_NS, 0), (2 * DAY_NS, DAY_NS));
         // Setting the clock back restores none of the allowance, and passing time uses none of it.
-        assert_eq!(advance(known, 0, 0), (2 * DAY_NS, 0));
-        assert_eq!(advance(known, 3 * DAY_NS, 0), (2 * DAY_NS, DAY_NS));
-        assert_eq!(advance(known, 3 * DAY_NS, DAY_NS), (3 * DAY_NS, 0));
-        assert_eq!(advance(known, 5 * DAY_NS, 2 * DAY_NS), (4 * DAY_NS, DAY_NS));
+        assert_eq!(advance(known_time, 0, 0), (2 * DAY_NS, 0));
+        assert_eq!(advance(known_time, 3 * DAY_NS, 0), (2 * DAY_NS, DAY_NS));
+        assert_eq!(advance(known_time, 3 * DAY_NS, DAY_NS), (3 * DAY_NS, 0));
+        assert_eq!(advance(known_time, 5 * DAY_NS, 2 * DAY_NS), (4 * DAY_NS, DAY_NS));
     }
 
     #[test]
-    fn a_clock_leaps_only_at_the_first_look_and_after_a_boot() {
+    fn jumps_only_on_first_call_or_shortly_after_boot() {
         // The drive is opened for the first time five days after the boot.
         let known = &mut KnownTime::new(Timestamp(0));
         assert_eq!(advance(known, DAY_NS, 5 * DAY_NS), (DAY_NS, 0));
         assert_eq!(advance(known, 3 * DAY_NS, 6 * DAY_NS), (2 * DAY_NS, DAY_NS), "the machine was running");
-        // The network sets the clock.
+        // The clock is set from the network after boot.
         let known = &mut KnownTime::new(Timestamp(0));
         assert_eq!(advance(known, 0, 0), (0, 0));
-        assert_eq!(advance(known, DAY_NS, BOOTING_NS - 1), (DAY_NS, 0));
-        assert_eq!(advance(known, 2 * DAY_NS, BOOTING_NS), (DAY_NS + 1, DAY_NS - 1), "too late");
+        assert_eq!(advance(known, DAY_NS, BOOT_WINDOW_NS - 1), (DAY_NS, 0));
+        assert_eq!(advance(known, 2 * DAY_NS, BOOT_WINDOW_NS), (DAY_NS + 1, DAY_NS - 1), "too late");
     }
 }

@@ -1,11 +1,32 @@
-//! Policies for transfers: what moves next and how fast, when to retry, when schedules run, and which files a
-//! device keeps.
+//! Larder's decision logic, free of I/O: what to transfer next and how fast, when to retry, when schedules
+//! run, and which files a device keeps.
 //!
-//! This crate does no I/O, reads no clock and never blocks. Time comes in as a [`Tick`], or as a
-//! [`Timestamp`](larder_core::Timestamp) for schedules, randomness as a number, and the caller does the
-//! waiting.
+//! Nothing in this crate reads a clock or blocks, so it can be tested deterministically. The caller passes in
+//! the time as a [`Tick`] (or a [`Timestamp`](larder_core::Timestamp) for schedules), supplies random
+//! numbers, and does any waiting itself.
+//!
+//! The modules are largely independent. Start with the one for your topic:
+//!
+//! - [`plan`] schedules chunk downloads, and [`peers`] picks a source for each chunk.
+//! - [`push`] decides when local changes are uploaded.
+//! - [`rate_limit`] enforces rate limits, which a [`Timetable`] can vary over the week.
+//! - [`folder_sync`] plans the two-way sync of an ordinary folder.
+//! - [`selective_sync`] evaluates selective sync rules.
+//!
+//! # Example
+//! ```
+//! use larder_policy::ReadAhead;
+//!
+//! const MIB: u64 = 1 << 20;
+//! let file_size = 100 * MIB;
+//! let mut readahead = ReadAhead::default();
+//!
+//! // A sequential read triggers a prefetch. The caller performs the I/O.
+//! assert_eq!(readahead.read(&(0..MIB), file_size), Some(MIB..MIB + MIB / 2));
+//! // A seek does not.
+//! assert_eq!(readahead.read(&(50 * MIB..51 * MIB), file_size), None);
+//! ```
 
-pub mod ahead;
 pub mod bucket;
 pub mod conflict;
 pub mod duration;
@@ -15,28 +36,29 @@ pub mod known_time;
 pub mod network_mode;
 pub mod peers;
 pub mod plan;
+pub mod prefetch;
 pub mod push;
 pub mod rate;
+pub mod rate_limit;
 pub mod retry;
-pub mod rules;
 pub mod schedule;
+pub mod selective_sync;
 pub mod server_outage;
 mod speed;
-pub mod throttle;
 pub mod tick;
 pub mod timetable;
 pub mod transfer;
-pub mod week;
 mod weekly_window;
+pub mod window_rates;
 
-pub use ahead::ReadAhead;
 pub use duration::parse_duration;
 pub use network_mode::NetworkMode;
+pub use prefetch::ReadAhead;
 pub use push::PushSchedule;
-pub use rate::{RATE_MIN_BYTES_PER_S, Rate, parse_size};
+pub use rate::{MIN_RATE_BYTES_PER_S, Rate, parse_size};
+pub use rate_limit::{LimitLevel, StreamClass, Throttle, ThrottleStep, Ticket};
 pub use retry::Retry;
 pub use server_outage::{ReadWait, ServerOutage};
-pub use throttle::{LimitLevel, StreamClass, Throttle, ThrottleStep, Ticket};
 pub use tick::Tick;
 pub use timetable::{Direction, Timetable, WeekMinute};
 pub use transfer::{

@@ -1,24 +1,24 @@
-//! The network mode: the use of the network that a user allows a device.
+//! The network mode, with which a user restricts a device's network usage.
 
 use larder_core::Error;
 use serde::{Deserialize, Serialize};
 
-/// The allowed use of the network.
+/// How a device may use the network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NetworkMode {
-    /// Without restriction.
+    /// No restrictions.
     #[default]
     Online,
-    /// Only for what applications wait for. Everything else is deferred.
+    /// Only requests that an application is waiting for are sent. Everything else is deferred.
     Metered,
-    /// Not at all.
+    /// No network access.
     Offline,
 }
 
 impl NetworkMode {
-    /// Returns the word that users read.
-    pub fn word(self) -> &'static str {
+    /// Returns the name of the mode as shown to users.
+    pub fn as_str(self) -> &'static str {
         match self {
             NetworkMode::Online => "online",
             NetworkMode::Metered => "metered",
@@ -26,16 +26,16 @@ impl NetworkMode {
         }
     }
 
-    /// Returns the error of a call that may not be made, if any. `can_wait` is true if no application
-    /// needs the response now.
-    pub fn refusal(self, can_wait: bool) -> Option<Error> {
+    /// Returns an error if this mode forbids a request. `can_wait` is true if no application is waiting for
+    /// the response.
+    pub fn rejection(self, can_wait: bool) -> Option<Error> {
         match self {
             NetworkMode::Offline => {
                 Some(Error::unavailable("this mount is set to offline: run `larder limit --online`"))
             }
             NetworkMode::Metered if can_wait => {
-                let what = "the network is metered: changes are sent after `larder limit --online`";
-                Some(Error::unavailable(what))
+                let message = "the network is metered: changes are sent after `larder limit --online`";
+                Some(Error::unavailable(message))
             }
             NetworkMode::Online | NetworkMode::Metered => None,
         }

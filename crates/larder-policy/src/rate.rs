@@ -1,5 +1,5 @@
-//! Parses and prints rates such as `2MiB/s`, `500 KiB/s`, `2M` and `1.5MB/s`, and parses sizes. A printed
-//! rate parses to the same rate again.
+//! Parses and formats rates such as `2MiB/s`, `500 KiB/s`, `2M` and `1.5MB/s`, and parses sizes. Formatted
+//! rates round-trip through the parser.
 
 use crate::invalid_input::Input;
 use larder_core::{Error, Result};
@@ -7,17 +7,17 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
-/// The lowest rate that can be set. Below it, even the response to a listing would time out.
-pub const RATE_MIN_BYTES_PER_S: u64 = 1024;
-/// The highest rate that can be set. For more, set `off`.
-pub const RATE_MAX_BYTES_PER_S: u64 = 100 << 30;
+/// The minimum rate limit. Below this, even a folder listing would time out.
+pub const MIN_RATE_BYTES_PER_S: u64 = 1024;
+/// The maximum rate limit. Use `off` for anything higher.
+pub const MAX_RATE_BYTES_PER_S: u64 = 100 << 30;
 
 const UNITS: [(&str, f64); 12] = [
     ("tib", 1_099_511_627_776.0),
     ("kib", 1024.0),
     ("mib", 1_048_576.0),
     ("gib", 1_073_741_824.0),
-    // As rclone writes them.
+    // Single-letter suffixes, as in rclone.
     ("k", 1024.0),
     ("m", 1_048_576.0),
     ("g", 1_073_741_824.0),
@@ -28,18 +28,18 @@ const UNITS: [(&str, f64); 12] = [
     ("b", 1.0),
 ];
 
-/// Bytes per second, between [`RATE_MIN_BYTES_PER_S`] and [`RATE_MAX_BYTES_PER_S`].
+/// Bytes per second, between [`MIN_RATE_BYTES_PER_S`] and [`MAX_RATE_BYTES_PER_S`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rate(NonZeroU64);
 
 impl Rate {
-    /// Creates a rate of `bytes_per_s`, clamped to the bounds.
+    /// Creates a rate of `bytes_per_s`, clamped to the minimum and maximum rate.
     pub fn new(bytes_per_s: u64) -> Self {
-        let bounded = bytes_per_s.clamp(RATE_MIN_BYTES_PER_S, RATE_MAX_BYTES_PER_S);
+        let bounded = bytes_per_s.clamp(MIN_RATE_BYTES_PER_S, MAX_RATE_BYTES_PER_S);
         Rate(NonZeroU64::new(bounded).unwrap_or(NonZeroU64::MIN))
     }
 
-    /// Creates a rate of `mib` MiB per second, at least one.
+    /// Creates a rate of `mib` MiB per second. A value of 0 is treated as 1.
     pub const fn mib_per_s(mib: u32) -> Self {
         let mib = if mib == 0 { 1 } else { mib as u64 };
         match NonZeroU64::new(mib << 20) {
@@ -56,7 +56,7 @@ impl Rate {
     /// Parses a rate, or `off` for no limit.
     ///
     /// # Errors
-    /// `Invalid`, with the wrong word and an example of a rate.
+    /// `Invalid`, naming the offending word and giving an example of a valid rate.
     pub fn parse_limit(text: &str) -> Result<Option<Rate>> {
         match text.trim() {
             "off" => Ok(None),
@@ -65,41 +65,43 @@ impl Rate {
     }
 }
 
-/// Parses `words`, a part of `input`: a number with its unit. Returns it in bytes. Errors end with `advice`.
-fn amount(input: Input<'_>, words: &str, advice: &str) -> Result<f64> {
-    let wrong = |word: &str, why: &str| input.invalid_word(word, &format!("{why}; {advice}"));
+/// Parses `words`, a substring of `input`, as a number with a unit, and returns the value in bytes. `hint`
+/// is appended to error messages.
+fn amount(input: Input<'_>, words: &str, hint: &str) -> Result<f64> {
+    let invalid = |word: &str, why: &str| input.invalid_word(word, &format!("{why}; {hint}"));
     if words.is_empty() {
-        let Input { what, text } = input;
-        return Err(Error::invalid(format!("invalid {what} {text:?}: {advice}")));
+        let Input { kind, text } = input;
+        return Err(Error::invalid(format!("invalid {kind} {text:?}: {hint}")));
     }
-    let end = words.find(|letter: char| !letter.is_ascii_digit() && letter != '.').unwrap_or(words.len());
+    let end =
+        words.find(|character: char| !character.is_ascii_digit() && character != '.').unwrap_or(words.len());
     let number = &words[..end];
     let unit = words[end..].trim();
     if number.is_empty() {
-        return Err(wrong(words, "does not start with a number"));
+        return Err(invalid(words, "does not start with a number"));
     }
-    let amount: f64 = number.parse().map_err(|_| wrong(number, "is not a number"))?;
+    let amount: f64 = number.parse().map_err(|_| invalid(number, "is not a number"))?;
     if unit.is_empty() {
-        return Err(wrong(number, "has no unit"));
+        return Err(invalid(number, "has no unit"));
     }
-    let known = UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name));
-    known.map(|(_, factor)| amount * factor).ok_or_else(|| wrong(unit, "is not a unit"))
+    let matching_unit = UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name));
+    matching_unit.map(|(_, factor)| amount * factor).ok_or_else(|| invalid(unit, "is not a unit"))
 }
 
 /// Parses a size such as `10GiB` or `500 MB` and returns it in bytes.
 ///
 /// # Errors
-/// `Invalid`, with the wrong word, its position, and an example of a size.
+/// `Invalid`, naming the offending word and its position, and giving an example of a valid size.
 pub fn parse_size(text: &str) -> Result<u64> {
-    let advice = "expected a size such as 500MiB or 10GiB";
-    let input = Input { what: "size", text };
+    let hint = "expected a size such as 500MiB or 10GiB";
+    let input = Input { kind: "size", text };
     let words = text.trim();
     if let Some(at) = words.to_ascii_lowercase().find("bit") {
-        return Err(input.invalid_word(&words[at..], &format!("is not a unit; {advice}")));
+        return Err(input.invalid_word(&words[at..], &format!("is not a unit; {hint}")));
     }
-    let bytes = amount(input, words, advice)?;
+    let bytes = amount(input, words, hint)?;
     if bytes > u64::MAX as f64 / 2.0 {
-        return Err(input.invalid_word(words, &format!("is too large; {advice}")));
+        return Err(input.invalid_word(words, &format!("is too large; {hint}")));
     }
     Ok(bytes.round() as u64)
 }
@@ -108,14 +110,15 @@ impl FromStr for Rate {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let advice = "expected a rate such as 2MiB/s or 500KiB/s, or off";
-        let input = Input { what: "rate", text };
+        let hint = "expected a rate such as 2MiB/s or 500KiB/s, or off";
+        let input = Input { kind: "rate", text };
         let words = text.trim();
-        let is_end = |end: &str| words.len() > end.len() && words.to_ascii_lowercase().ends_with(end);
-        let per_second = if is_end("/s") || is_end("ps") { words[..words.len() - 2].trim() } else { words };
-        let bytes_per_s = amount(input, per_second, advice)?;
-        if !(RATE_MIN_BYTES_PER_S as f64..=RATE_MAX_BYTES_PER_S as f64).contains(&bytes_per_s) {
-            let why = format!("is not between 1KiB/s and 100GiB/s; {advice}");
+        let has_suffix = |end: &str| words.len() > end.len() && words.to_ascii_lowercase().ends_with(end);
+        let amount_text =
+            if has_suffix("/s") || has_suffix("ps") { words[..words.len() - 2].trim() } else { words };
+        let bytes_per_s = amount(input, amount_text, hint)?;
+        if !(MIN_RATE_BYTES_PER_S as f64..=MAX_RATE_BYTES_PER_S as f64).contains(&bytes_per_s) {
+            let why = format!("is not between 1KiB/s and 100GiB/s; {hint}");
             return Err(input.invalid_word(words, &why));
         }
         Ok(Rate::new(bytes_per_s.round() as u64))
@@ -138,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_parsed_in_common_notations() {
+    fn parses_common_rate_notations() {
         for (text, bytes) in [
             ("2MiB/s", 2 << 20),
             ("500KiB/s", 500 << 10),
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_contain_an_example_of_a_rate() {
+    fn rate_errors_include_an_example() {
         for text in ["", "fast", "2", "MiB/s", "-1MiB/s", "1B/s", "nanKiB/s", "1e300GiB/s", "infMiB/s"] {
             let error = text.parse::<Rate>().expect_err(text).to_string();
             assert!(error.contains("expected a rate such as 2MiB/s"), "{error}");
@@ -163,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_wrong_part_of_a_rate_and_its_position() {
+    fn errors_point_at_the_invalid_word() {
         for (text, what) in [
             ("2 MiBs", "\"MiBs\" at character 3 is not a unit"),
             (" fast", "\"fast\" at character 2 does not start with a number"),
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_parsed_in_common_notations() {
+    fn parses_common_size_notations() {
         for (text, bytes) in [("500MiB", 500 << 20), (" 1.5 gb", 1_500_000_000), ("2TiB", 2 << 40), ("9B", 9)]
         {
             assert_eq!(parse_size(text).expect(text), bytes, "{text}");
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn printed_rates_parse_to_the_same_rate() {
+    fn formatted_rates_round_trip() {
         for bytes in [1024, 500 << 10, 2 << 20, 1_500_000, 3 << 30] {
             let rate = Rate::new(bytes);
             assert_eq!(rate.to_string().parse::<Rate>().expect("the rate is valid"), rate);

@@ -1,21 +1,22 @@
-//! Enforces rate limits: decides which stream may move its next piece, and when.
+//! Hierarchical rate limiting: decides which stream may transfer its next bytes, and when.
 //!
-//! A pure state machine. A stream requests a piece and gets a [`Ticket`]. The caller calls [`Throttle::poll`]
-//! until it returns [`ThrottleStep::Wait`] or [`ThrottleStep::Idle`], and again at that tick or after any
-//! other call.
+//! This is a pure state machine. A stream requests bytes and receives a [`Ticket`]. The caller then calls
+//! [`Throttle::poll`] until it returns [`ThrottleStep::Wait`] or [`ThrottleStep::Idle`], and polls again at
+//! the returned tick or after any other call.
 //!
-//! Limits form a tree: transfer, device, user, direction, root. A piece is granted when every level
-//! from the stream's own up to the root has the bytes. Requests at one level are served in order of
-//! arrival, one piece each, which shares a rate evenly among its streams. Levels get equal shares
-//! of the bytes, regardless of how many streams each has.
+//! Limits form a tree with the levels transfer, device, user, direction and root. A request is granted once
+//! every level from the stream's own up to the root has enough tokens. Within a level, requests are served in
+//! FIFO order with one bounded grant each, which shares the rate evenly among its streams. Levels get equal
+//! shares of the bandwidth, regardless of how many streams each has.
 
 use crate::{Rate, Tick, bucket::Bucket};
 use std::collections::{HashMap, VecDeque};
 
-/// The most bytes granted at once where no limit applies.
-pub const FREE_PIECE_BYTES: u64 = 1 << 20;
-/// After this many grants in a row to readers, a bulk request gets one, so that bulk transfers never starve.
-const URGENT_IN_A_ROW_MAX: u32 = 16;
+/// Maximum size of a single grant when no limit applies.
+pub const UNLIMITED_GRANT_BYTES: u64 = 1 << 20;
+/// After this many consecutive grants to readers, a bulk request is served, so that bulk transfers never
+/// starve.
+const MAX_CONSECUTIVE_URGENT: u32 = 16;
 
 /// The urgency of a stream. Readers are served before bulk transfers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -42,7 +43,7 @@ pub struct Ticket(u64);
 /// The next step for the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ThrottleStep {
-    /// The holder of the ticket may move this many bytes.
+    /// The holder of the ticket may transfer this many bytes.
     Grant(Ticket, u64),
     /// Nothing can be granted before this tick, unless a rate changes or a request is added or cancelled.
     Wait(Tick),
@@ -74,22 +75,23 @@ pub enum ThrottleStep {
 pub struct Throttle {
     levels: HashMap<LimitLevel, Node>,
     /// Levels with requests in their own queues.
-    busy: Vec<LimitLevel>,
-    wanted: HashMap<Ticket, (LimitLevel, u64)>,
+    busy_levels: Vec<LimitLevel>,
+    requests: HashMap<Ticket, (LimitLevel, u64)>,
     next_level: u64,
     next_ticket: u64,
-    urgent_in_a_row: u32,
-    /// The virtual time of the fair queue, in bytes: where the latest grant started.
-    served_bytes: u64,
+    consecutive_urgent: u32,
+    /// The virtual time of the fair queue, measured in bytes. It is the position at which the latest grant
+    /// started.
+    virtual_time_bytes: u64,
 }
 
 struct Node {
     parent: Option<LimitLevel>,
     limit: Option<(Rate, Bucket)>,
     queues: [VecDeque<Ticket>; 2],
-    /// Requests at this level and below it.
-    waiting: usize,
-    last_grant: Tick,
+    /// The number of requests queued at this level and below it.
+    waiting_requests: usize,
+    last_grant_at: Tick,
     /// The end of this level's latest grant, in the virtual time of the fair queue.
     served_bytes: u64,
 }
@@ -97,26 +99,33 @@ struct Node {
 impl Node {
     fn new(parent: Option<LimitLevel>, limit: Option<Rate>, now: Tick) -> Self {
         let limit = limit.map(|rate| (rate, Bucket::new(rate, now)));
-        Self { parent, limit, queues: Default::default(), waiting: 0, last_grant: now, served_bytes: 0 }
+        Self {
+            parent,
+            limit,
+            queues: Default::default(),
+            waiting_requests: 0,
+            last_grant_at: now,
+            served_bytes: 0,
+        }
     }
 }
 
 impl Throttle {
-    /// Creates a throttle with a root only. `None` means no limit.
+    /// Creates a throttle that has only the root level, with the given limit. `None` means no limit.
     pub fn new(limit: Option<Rate>, now: Tick) -> Self {
         Self {
             levels: HashMap::from([(LimitLevel::ROOT, Node::new(None, limit, now))]),
-            busy: Vec::new(),
-            wanted: HashMap::new(),
+            busy_levels: Vec::new(),
+            requests: HashMap::new(),
             next_level: 1,
             next_ticket: 0,
-            urgent_in_a_row: 0,
-            served_bytes: 0,
+            consecutive_urgent: 0,
+            virtual_time_bytes: 0,
         }
     }
 
     /// Adds a level below `parent` and returns it.
-    pub fn add(&mut self, parent: LimitLevel, limit: Option<Rate>, now: Tick) -> LimitLevel {
+    pub fn add_level(&mut self, parent: LimitLevel, limit: Option<Rate>, now: Tick) -> LimitLevel {
         let level = LimitLevel(self.next_level);
         self.next_level += 1;
         self.levels.insert(level, Node::new(Some(parent), limit, now));
@@ -124,7 +133,7 @@ impl Throttle {
     }
 
     /// Removes a level that has no levels below it, and cancels its requests.
-    pub fn remove(&mut self, level: LimitLevel) {
+    pub fn remove_level(&mut self, level: LimitLevel) {
         let Some(node) = self.levels.get(&level) else { return };
         let queued: Vec<Ticket> = node.queues.iter().flatten().copied().collect();
         queued.into_iter().for_each(|ticket| self.cancel(ticket));
@@ -146,64 +155,65 @@ impl Throttle {
         }
     }
 
-    /// Queues a request of a stream at `level` to move `bytes`. The grant may be for fewer bytes:
-    /// one piece at most.
+    /// Queues a request from a stream at `level` to transfer `bytes`. Grants are limited in size, so the
+    /// stream may be granted fewer bytes.
     pub fn request(&mut self, level: LimitLevel, class: StreamClass, bytes: u64, now: Tick) -> Ticket {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        self.wanted.insert(ticket, (level, bytes.max(1)));
+        self.requests.insert(ticket, (level, bytes.max(1)));
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get_mut(&at)) {
-            if let (0, Some((rate, bucket))) = (node.waiting, &node.limit)
-                && now.since(node.last_grant) >= bucket.fill_time(*rate)
+            if let (0, Some((rate, bucket))) = (node.waiting_requests, &node.limit)
+                && now.since(node.last_grant_at) >= bucket.fill_time(*rate)
             {
                 bucket.limit_burst(now);
             }
-            node.waiting += 1;
+            node.waiting_requests += 1;
             at = node.parent;
         }
         if let Some(node) = self.levels.get_mut(&level) {
             if node.queues.iter().all(VecDeque::is_empty) {
-                self.busy.push(level);
+                self.busy_levels.push(level);
             }
             node.queues[class as usize].push_back(ticket);
         }
         ticket
     }
 
-    /// Cancels a request: removes it from its queue, and from the counts of its level and those above.
+    /// Cancels a request: removes it from its queue, and from the request counts of its level and that
+    /// level's ancestors.
     pub fn cancel(&mut self, ticket: Ticket) {
-        let Some((level, _)) = self.wanted.remove(&ticket) else { return };
+        let Some((level, _)) = self.requests.remove(&ticket) else { return };
         if let Some(node) = self.levels.get_mut(&level) {
             node.queues.iter_mut().for_each(|queue| queue.retain(|queued| *queued != ticket));
             if node.queues.iter().all(VecDeque::is_empty) {
-                self.busy.retain(|busy| *busy != level);
+                self.busy_levels.retain(|other| *other != level);
             }
         }
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get_mut(&at)) {
-            node.waiting -= 1;
+            node.waiting_requests -= 1;
             at = node.parent;
         }
     }
 
     /// Returns what to do at `now`.
     pub fn poll(&mut self, now: Tick) -> ThrottleStep {
-        if self.wanted.is_empty() {
+        if self.requests.is_empty() {
             return ThrottleStep::Idle;
         }
-        let is_turn_of_bulk = self.urgent_in_a_row >= URGENT_IN_A_ROW_MAX;
+        let is_bulk_turn = self.consecutive_urgent >= MAX_CONSECUTIVE_URGENT;
         let classes = [StreamClass::Reader, StreamClass::Bulk];
-        // Levels that lack bytes for an earlier request. Later, smaller requests must not overtake it there.
-        let mut empty: Vec<LimitLevel> = Vec::new();
+        // Levels with too few tokens for an earlier request. Later, smaller requests must not overtake it.
+        let mut exhausted: Vec<LimitLevel> = Vec::new();
         let mut earliest: Option<Tick> = None;
-        for class in if is_turn_of_bulk { [classes[1], classes[0]] } else { classes } {
-            let has_some = |level: &&LimitLevel| !self.levels[*level].queues[class as usize].is_empty();
-            let mut levels: Vec<LimitLevel> = self.busy.iter().filter(has_some).copied().collect();
+        for class in if is_bulk_turn { [classes[1], classes[0]] } else { classes } {
+            let has_requests = |level: &&LimitLevel| !self.levels[*level].queues[class as usize].is_empty();
+            let mut levels: Vec<LimitLevel> = self.busy_levels.iter().filter(has_requests).copied().collect();
             levels.sort_by_key(|level| self.levels[level].served_bytes);
             for level in levels {
-                match self.reserve(level, class, &mut empty, now) {
-                    Ok(piece_bytes) => return self.grant(level, class, piece_bytes, now),
+                match self.reserve(level, class, &mut exhausted, now) {
+                    Ok(grant_bytes) => return self.grant(level, class, grant_bytes, now),
                     Err(at) => earliest = earliest.into_iter().chain(at).min(),
                 }
             }
@@ -211,57 +221,58 @@ impl Throttle {
         earliest.map_or(ThrottleStep::Idle, ThrottleStep::Wait)
     }
 
-    /// Reserves the next piece of `level` in its bucket and in all above it. Otherwise returns when
-    /// to try again, or `None` if a level in `empty` blocks it: the tick of that level is known.
+    /// Reserves the next grant for `level` in its own bucket and those of its ancestors. On failure, returns
+    /// when to retry, or `None` if blocked by a level in `exhausted`, whose retry time is already known.
     fn reserve(
         &mut self,
         level: LimitLevel,
         class: StreamClass,
-        empty: &mut Vec<LimitLevel>,
+        exhausted: &mut Vec<LimitLevel>,
         now: Tick,
     ) -> Result<u64, Option<Tick>> {
-        let (_, wanted_bytes) = self.wanted[&self.levels[&level].queues[class as usize][0]];
-        let mut piece_bytes = wanted_bytes.min(FREE_PIECE_BYTES);
-        let mut path = Vec::with_capacity(4);
+        let (_, wanted_bytes) = self.requests[&self.levels[&level].queues[class as usize][0]];
+        let mut grant_bytes = wanted_bytes.min(UNLIMITED_GRANT_BYTES);
+        let mut limited_levels = Vec::with_capacity(4);
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get(&at)) {
             if let (Some((_, bucket)), Some(level)) = (&node.limit, at) {
-                piece_bytes = piece_bytes.min(bucket.piece_bytes());
-                path.push(level);
+                grant_bytes = grant_bytes.min(bucket.grant_bytes());
+                limited_levels.push(level);
             }
             at = node.parent;
         }
-        if path.iter().any(|level| empty.contains(level)) {
+        if limited_levels.iter().any(|level| exhausted.contains(level)) {
             return Err(None);
         }
-        for level in path {
+        for level in limited_levels {
             let limit = self.levels.get_mut(&level).and_then(|node| node.limit.as_mut());
-            if let Some(at) = limit.and_then(|(_, bucket)| bucket.reserve(piece_bytes, now).err()) {
-                empty.push(level);
+            if let Some(at) = limit.and_then(|(_, bucket)| bucket.reserve(grant_bytes, now).err()) {
+                exhausted.push(level);
                 return Err(Some(at));
             }
         }
-        Ok(piece_bytes)
+        Ok(grant_bytes)
     }
 
-    fn grant(&mut self, level: LimitLevel, class: StreamClass, piece_bytes: u64, now: Tick) -> ThrottleStep {
+    fn grant(&mut self, level: LimitLevel, class: StreamClass, grant_bytes: u64, now: Tick) -> ThrottleStep {
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get_mut(&at)) {
             if let Some((_, bucket)) = &mut node.limit {
-                bucket.spend(piece_bytes);
+                bucket.spend(grant_bytes);
             }
-            node.last_grant = now;
+            node.last_grant_at = now;
             at = node.parent;
         }
         let ticket = self.levels[&level].queues[class as usize][0];
-        // For its next piece, the stream makes another request.
+        // The stream makes a new request for its next grant.
         self.cancel(ticket);
-        self.urgent_in_a_row = if class == StreamClass::Reader { self.urgent_in_a_row + 1 } else { 0 };
+        self.consecutive_urgent = if class == StreamClass::Reader { self.consecutive_urgent + 1 } else { 0 };
         if let Some(node) = self.levels.get_mut(&level) {
-            // A level that was idle, or blocked by another limit, gains no credit.
-            self.served_bytes = self.served_bytes.max(node.served_bytes);
-            node.served_bytes = self.served_bytes + piece_bytes;
+            // Start no earlier than the current virtual time, so that a level that was idle, or blocked by
+            // another limit, cannot claim the share that it missed.
+            self.virtual_time_bytes = self.virtual_time_bytes.max(node.served_bytes);
+            node.served_bytes = self.virtual_time_bytes + grant_bytes;
         }
-        ThrottleStep::Grant(ticket, piece_bytes)
+        ThrottleStep::Grant(ticket, grant_bytes)
     }
 }

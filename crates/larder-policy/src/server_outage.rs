@@ -1,88 +1,88 @@
-//! Limits the time that reads wait for an unresponsive server.
+//! A circuit breaker that limits how long reads wait for an unresponsive server.
 //!
-//! A read that got nothing until its deadline is seldom alone: the kernel repeats a failed read-ahead page by
-//! page, and programs read one file after the other. If each of them waited as long, a program would be
-//! blocked for minutes. So the others fail at once until something is received again. Every few seconds, one
-//! of them waits for a new request, because the present ones may have been lost with the network.
+//! A read that times out is rarely alone: the kernel retries a failed readahead page by page, and
+//! applications read one file after another. If each read waited for its full timeout, an application would
+//! block for minutes. Later reads therefore fail immediately until data arrives again. Every few seconds, one
+//! read waits for a fresh request, because the pending requests may have been lost along with the network.
 
 use crate::Tick;
 use std::time::Duration;
 
-/// Time limit for the response to a new request. Connecting and TLS take three round trips, each up to 0.6 s
-/// over a satellite.
-const RESPONSE_WAIT: Duration = Duration::from_secs(2);
-/// The time between two new requests.
-const REPEAT_WAIT: Duration = Duration::from_secs(5);
+/// Timeout for the response to a fresh request. Connection setup and TLS take three round trips, each up to
+/// 0.6 s over a satellite link.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between fresh requests.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time limit of a read.
+/// How long a read may wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadWait {
-    /// Until its own deadline.
+    /// Wait until the read's own deadline.
     Full,
-    /// Until this tick, for the response to a request that has been sent.
+    /// Wait until this tick for the response to a request that was already sent.
     Until(Tick),
-    /// The same, but all requests have to be sent again first.
-    UntilRepeated(Tick),
-    /// Not at all.
-    None,
+    /// Resend all requests, and then wait until this tick.
+    ResendAndWait(Tick),
+    /// Fail immediately.
+    FailFast,
 }
 
-/// Tracks whether the server is silent.
+/// Tracks whether the server is unresponsive.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServerOutage {
-    /// The count of received pieces, and when it last grew.
+    /// The last value of the counter that increases whenever data arrives.
     received: u64,
     received_at: Tick,
-    silent: Option<Silent>,
+    outage: Option<Outage>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Silent {
+struct Outage {
     wait_until: Tick,
-    repeat_at: Tick,
+    next_probe_at: Tick,
 }
 
 impl ServerOutage {
-    /// Ends the outage if `received` has grown since the last call. This is a count that grows whenever
-    /// something is received. Call it before each of the other methods.
+    /// Clears the outage if `received` has changed since the last call. `received` is a counter that
+    /// increases whenever data arrives. Call this before any other method.
     pub fn update(&mut self, now: Tick, received: u64) -> &mut Self {
         if self.received != received {
-            *self = Self { received, received_at: now, silent: None };
+            *self = Self { received, received_at: now, outage: None };
         }
         self
     }
 
-    /// Records that a read waited until its deadline. The server counts as silent if nothing was received for
-    /// `quiet`.
-    pub fn begin(&mut self, now: Tick, quiet: Duration) {
-        if self.silent.is_none() && now.since(self.received_at) >= quiet {
-            self.silent = Some(Silent { wait_until: now, repeat_at: now.after(REPEAT_WAIT) });
+    /// Records that a read timed out. An outage starts if nothing has been received for the given duration.
+    pub fn record_timeout(&mut self, now: Tick, max_silence: Duration) {
+        if self.outage.is_none() && now.since(self.received_at) >= max_silence {
+            self.outage = Some(Outage { wait_until: now, next_probe_at: now.after(PROBE_INTERVAL) });
         }
     }
 
-    /// Records that the server could not be reached, for the first time or again. Once that has lasted for
-    /// `quiet`, the server counts as silent, although no read has waited for it yet.
-    pub fn note_unreachable(&mut self, now: Tick, is_first: bool, quiet: Duration) {
+    /// Records that the server is unreachable. `is_first` marks the first failure in a series. An outage
+    /// starts once the failures have lasted for the given duration, even if no read has timed out yet.
+    pub fn record_unreachable(&mut self, now: Tick, is_first: bool, max_silence: Duration) {
         if is_first {
             self.received_at = now;
         }
-        self.begin(now, quiet);
+        self.record_timeout(now, max_silence);
     }
 
-    /// Returns true if the server is silent.
-    pub fn lasts(&self) -> bool {
-        self.silent.is_some()
+    /// Returns true during an outage.
+    pub fn is_active(&self) -> bool {
+        self.outage.is_some()
     }
 
-    /// Returns how long a read that begins `now` may wait. `is_asked` is true if a request is in flight.
-    pub fn read_wait(&mut self, now: Tick, is_asked: bool) -> ReadWait {
-        let Some(silent) = &mut self.silent else { return ReadWait::Full };
-        if !is_asked || now >= silent.repeat_at {
-            silent.wait_until = now.after(RESPONSE_WAIT);
-            silent.repeat_at = now.after(REPEAT_WAIT);
-            return ReadWait::UntilRepeated(silent.wait_until);
+    /// Returns how long a read that begins `now` may wait. `has_request_in_flight` is true if a request is in
+    /// flight.
+    pub fn read_wait(&mut self, now: Tick, has_request_in_flight: bool) -> ReadWait {
+        let Some(outage) = &mut self.outage else { return ReadWait::Full };
+        if !has_request_in_flight || now >= outage.next_probe_at {
+            outage.wait_until = now.after(PROBE_TIMEOUT);
+            outage.next_probe_at = now.after(PROBE_INTERVAL);
+            return ReadWait::ResendAndWait(outage.wait_until);
         }
-        if now < silent.wait_until { ReadWait::Until(silent.wait_until) } else { ReadWait::None }
+        if now < outage.wait_until { ReadWait::Until(outage.wait_until) } else { ReadWait::FailFast }
     }
 }
 
@@ -95,37 +95,37 @@ mod tests {
     }
 
     #[test]
-    fn reads_fail_at_once_until_something_is_received() {
+    fn reads_fail_fast_until_data_arrives() {
         let mut outage = ServerOutage::default();
-        let quiet = Duration::from_secs(15);
+        let max_silence = Duration::from_secs(15);
         assert_eq!(outage.update(at(20), 3).read_wait(at(20), true), ReadWait::Full);
-        outage.begin(at(30), quiet);
-        assert!(!outage.lasts(), "something was received 10 s ago");
-        outage.begin(at(35), quiet);
-        assert_eq!(outage.update(at(36), 3).read_wait(at(36), true), ReadWait::None);
+        outage.record_timeout(at(30), max_silence);
+        assert!(!outage.is_active(), "something was received 10 s ago");
+        outage.record_timeout(at(35), max_silence);
+        assert_eq!(outage.update(at(36), 3).read_wait(at(36), true), ReadWait::FailFast);
         assert_eq!(outage.update(at(37), 4).read_wait(at(37), true), ReadWait::Full);
     }
 
     #[test]
-    fn the_first_read_without_a_network_does_not_wait_long() {
+    fn first_read_while_offline_waits_only_briefly() {
         let mut outage = ServerOutage::default();
-        let quiet = Duration::from_secs(30);
-        outage.update(at(5), 1).note_unreachable(at(3600), true, quiet);
-        assert_eq!(outage.read_wait(at(3601), false), ReadWait::Full, "the server may only restart");
-        outage.note_unreachable(at(3630), false, quiet);
-        assert_eq!(outage.read_wait(at(3640), false), ReadWait::UntilRepeated(at(3642)));
+        let max_silence = Duration::from_secs(30);
+        outage.update(at(5), 1).record_unreachable(at(3600), true, max_silence);
+        assert_eq!(outage.read_wait(at(3601), false), ReadWait::Full, "the server may just be restarting");
+        outage.record_unreachable(at(3630), false, max_silence);
+        assert_eq!(outage.read_wait(at(3640), false), ReadWait::ResendAndWait(at(3642)));
         assert_eq!(outage.update(at(3650), 2).read_wait(at(3650), false), ReadWait::Full);
     }
 
     #[test]
-    fn requests_are_repeated_every_few_seconds() {
+    fn requests_are_resent_every_few_seconds() {
         let mut outage = ServerOutage::default();
-        outage.begin(at(10), Duration::from_secs(10));
-        assert_eq!(outage.read_wait(at(14), true), ReadWait::None);
-        assert_eq!(outage.read_wait(at(15), true), ReadWait::UntilRepeated(at(17)));
+        outage.record_timeout(at(10), Duration::from_secs(10));
+        assert_eq!(outage.read_wait(at(14), true), ReadWait::FailFast);
+        assert_eq!(outage.read_wait(at(15), true), ReadWait::ResendAndWait(at(17)));
         assert_eq!(outage.read_wait(at(15), true), ReadWait::Until(at(17)), "one request is enough");
-        assert_eq!(outage.read_wait(at(17), true), ReadWait::None);
-        // A refused connection ends a request at once, so that the next read can try again.
-        assert_eq!(outage.read_wait(at(18), false), ReadWait::UntilRepeated(at(20)));
+        assert_eq!(outage.read_wait(at(17), true), ReadWait::FailFast);
+        // A refused connection fails the request immediately, so the next read can try again.
+        assert_eq!(outage.read_wait(at(18), false), ReadWait::ResendAndWait(at(20)));
     }
 }

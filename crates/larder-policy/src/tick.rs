@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Nanoseconds since a start that the caller chose. Never decreases.
+/// A monotonic timestamp, in nanoseconds since an origin chosen by the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tick(pub u64);
 

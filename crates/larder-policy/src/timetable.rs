@@ -1,24 +1,25 @@
-//! Rate limits that depend on the time of the week.
+//! Rate limits that vary with the time of the week.
 //!
-//! There are two ways to write one: a limit with windows, `2MiB/s mon-fri 08:00-18:00`, or the
-//! syntax of rclone's `--bwlimit`: `08:00,512k 19:00,10M 23:00,off`, with `Sat-10:00,off` for single
-//! days and `10M:100k` for upload and download. A timetable prints as it was written. The caller
-//! supplies the local time. Source: rclone.org/docs, --bwlimit.
+//! Two syntaxes are supported. One is a limit followed by time windows, such as `2MiB/s mon-fri 08:00-18:00`.
+//! The other is that of rclone's `--bwlimit` (see rclone.org/docs), such as `08:00,512k 19:00,10M 23:00,off`,
+//! with `Sat-10:00,off` for individual days and `10M:100k` for separate upload and download rates. A
+//! timetable is displayed as it was written. The caller supplies the local time.
 //!
-//! A limit of 0 with windows is a pause: nothing moves at these times. In all other places 0 is refused,
-//! because it means no limit to rclone.
+//! A limit of 0 with windows pauses transfers during those windows. Anywhere else 0 is rejected, because
+//! rclone treats it as unlimited.
 
 use crate::Rate;
 use crate::invalid_input::Input;
 use crate::weekly_window::{
-    DAY_MINUTES, WEEK_MINUTES, WeeklyWindow, day_of, minute_of, minutes_of, windows_in,
+    MINUTES_PER_DAY, MINUTES_PER_WEEK, WeeklyWindow, parse_day, parse_minute_mask, parse_time_of_day,
+    split_windows,
 };
 use larder_core::{Error, Result};
 use std::fmt;
 
-/// The most entries of a timetable.
-const ENTRIES_MAX: usize = 500;
-/// The limit that is a pause, as users write it.
+/// Maximum number of entries in a timetable.
+const MAX_ENTRIES: usize = 500;
+/// The limit that users write to pause transfers.
 const PAUSE: &str = "0";
 
 /// A minute of the local week; 0 is Monday 00:00.
@@ -29,12 +30,12 @@ impl WeekMinute {
     /// Returns the minute at `hour`:`minute` of `day`, where 0 is Monday. Values past the end of
     /// the week wrap around.
     pub fn new(day: u8, hour: u8, minute: u8) -> Self {
-        let minutes = u32::from(day) * u32::from(DAY_MINUTES) + u32::from(hour) * 60 + u32::from(minute);
-        Self((minutes % u32::from(WEEK_MINUTES)) as u16)
+        let minutes = u32::from(day) * u32::from(MINUTES_PER_DAY) + u32::from(hour) * 60 + u32::from(minute);
+        Self((minutes % u32::from(MINUTES_PER_WEEK)) as u16)
     }
 }
 
-/// The direction of a transfer. Selects one of two rates written as `UP:DOWN`.
+/// The direction of a transfer. Selects one of two rates written as `UP:SERVER_DOWN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// From the device to the server.
@@ -43,12 +44,12 @@ pub enum Direction {
     Down,
 }
 
-/// What may move at a time.
+/// The bandwidth allowed at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Allowance {
     Unlimited,
     Limited(Rate),
-    Nothing,
+    Paused,
 }
 
 impl From<Option<Rate>> for Allowance {
@@ -61,19 +62,19 @@ impl Allowance {
     fn rate(self) -> Option<Rate> {
         match self {
             Self::Limited(rate) => Some(rate),
-            Self::Unlimited | Self::Nothing => None,
+            Self::Unlimited | Self::Paused => None,
         }
     }
 }
 
-/// The beginning of the text of a limit that does not apply.
+/// The prefix that marks a timetable as disabled.
 const DISABLED: &str = "disabled ";
 
 /// A limit for every minute of the week.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timetable {
-    /// Each limit with the minute from which it holds, ascending. Neighbours differ. The last one
-    /// holds until the first.
+    /// Each limit with the minute at which it takes effect, in ascending order. Adjacent limits differ. The
+    /// last entry wraps around to the first.
     entries: Vec<(WeekMinute, Allowance)>,
     /// The timetable as it was written, with single spaces.
     text: String,
@@ -86,94 +87,98 @@ impl Timetable {
         Self { entries: vec![(WeekMinute(0), limit.into())], text }
     }
 
-    /// Returns a timetable that limits nothing, but keeps this one for [`Timetable::enabled`].
+    /// Returns a timetable with no limits that remembers this one, so that [`Timetable::enabled`] can restore
+    /// it.
     pub fn disabled(self) -> Self {
         if self.is_off() { self } else { Self { text: format!("{DISABLED}{self}"), ..Self::always(None) } }
     }
 
-    /// Returns the timetable as it was before [`Timetable::disabled`]. Any other one stays as it is.
+    /// Reverses [`Timetable::disabled`]. A timetable that is not disabled is returned unchanged.
     pub fn enabled(&self) -> Self {
-        let earlier = self.text.strip_prefix(DISABLED).map(|text| Self::parse(text, Direction::Up));
-        earlier.and_then(Result::ok).unwrap_or_else(|| self.clone())
+        let original = self.text.strip_prefix(DISABLED).map(|text| Self::parse(text, Direction::Up));
+        original.and_then(Result::ok).unwrap_or_else(|| self.clone())
     }
 
-    /// Parses a limit (`2MiB/s`, `off`), a limit with a window, a timetable, or a disabled one of these.
+    /// Parses a plain limit (`2MiB/s`, `off`), a limit with windows, or an rclone timetable, any of which may
+    /// be marked as disabled.
     ///
     /// # Errors
-    /// `Invalid`, with the wrong word, its position and the reason.
+    /// `Invalid`, naming the offending word, its position and the reason.
     pub fn parse(text: &str, direction: Direction) -> Result<Self> {
         if let Some(text) = text.strip_prefix(DISABLED) {
             return Ok(Self::parse(text, direction)?.disabled());
         }
         let words: Vec<&str> = text.split_whitespace().collect();
         if !is_rclone_syntax(text) {
-            return match parts_of(text) {
-                Some((limit, windows)) => Self::within(limit, windows),
+            return match split_limit_and_windows(text) {
+                Some((limit, windows)) => Self::with_windows(limit, windows),
                 None if text.trim() == PAUSE => Err(Error::invalid(
-                    "a limit of 0 needs the times at which nothing moves, such as mon-fri 08:00-18:00; \
+                    "a limit of 0 needs a time window in which to pause, such as mon-fri 08:00-18:00; \
                      `off` means no limit",
                 )),
                 None => Ok(Self { text: words.join(" "), ..Self::always(Rate::parse_limit(text)?) }),
             };
         }
-        let written = words.join(" ");
+        let normalized_text = words.join(" ");
         let mut entries = Vec::new();
         for word in words {
-            let wrong = |why: &str| Input { what: "timetable", text }.invalid_word(word, why);
+            let invalid = |why: &str| Input { kind: "timetable", text }.invalid_word(word, why);
             let (when, limit) =
-                word.split_once(',').ok_or_else(|| wrong("does not have the form TIME,RATE"))?;
-            let limit = limit_of(limit, direction)
-                .map_err(|_| wrong("has no valid rate; expected a rate such as 512k or 10M, or off"))?;
+                word.split_once(',').ok_or_else(|| invalid("does not have the form TIME,RATE"))?;
+            let limit = parse_directional_limit(limit, direction)
+                .map_err(|_| invalid("has no valid rate; expected a rate such as 512k or 10M, or off"))?;
             let (days, time) = match when.split_once('-') {
-                Some((day, time)) => {
-                    (vec![day_of(day).ok_or_else(|| wrong("does not start with a day such as Mon"))?], time)
-                }
+                Some((day, time)) => (
+                    vec![parse_day(day).ok_or_else(|| invalid("does not start with a day such as Mon"))?],
+                    time,
+                ),
                 None => ((0..7).collect(), when),
             };
-            let minute = minute_of(time).filter(|minute| *minute < DAY_MINUTES);
+            let minute = parse_time_of_day(time).filter(|minute| *minute < MINUTES_PER_DAY);
             let minute =
-                minute.ok_or_else(|| wrong("has no valid time of day; expected a time such as 08:00"))?;
+                minute.ok_or_else(|| invalid("has no valid time of day; expected a time such as 08:00"))?;
             let limit = Allowance::from(limit);
-            entries.extend(days.into_iter().map(|day| (WeekMinute(day * DAY_MINUTES + minute), limit)));
+            entries.extend(days.into_iter().map(|day| (WeekMinute(day * MINUTES_PER_DAY + minute), limit)));
         }
-        if entries.len() > ENTRIES_MAX {
-            return Err(Error::invalid(format!("timetable has more than {ENTRIES_MAX} entries")));
+        if entries.len() > MAX_ENTRIES {
+            return Err(Error::invalid(format!("timetable has more than {MAX_ENTRIES} entries")));
         }
         // The last of several entries for one minute wins; the sort is stable.
         entries.sort_by_key(|(minute, _)| *minute);
-        Ok(Self { entries: tidied(entries), text: written })
+        Ok(Self { entries: dedup_entries(entries), text: normalized_text })
     }
 
-    /// Parses a limit that holds within the windows, with no limit outside. A window is written as
-    /// `mon-fri 08:00-18:00`, `sat,sun 22:00-06:00` or `12:00-13:00`, and further ones follow it. With the
-    /// limit `0`, nothing moves within them.
+    /// Parses a limit that applies only within `windows`, a space-separated list of windows such as `mon-fri
+    /// 08:00-18:00`, `sat,sun 22:00-06:00` or `12:00-13:00`. A limit of `0` pauses transfers within the
+    /// windows.
     ///
     /// # Errors
-    /// `Invalid`, with the wrong word, its position and the reason; `Invalid` for more than 50 windows, and
-    /// for a pause that never ends.
-    pub fn within(limit: &str, windows: &str) -> Result<Self> {
+    /// `Invalid` for a syntax error, naming the offending word, its position and the reason. Also `Invalid`
+    /// for more than 50 windows, or for a pause that covers the whole week.
+    pub fn with_windows(limit: &str, windows: &str) -> Result<Self> {
         let written: Vec<&str> = limit.split_whitespace().chain(windows.split_whitespace()).collect();
         let is_pause = limit.trim() == PAUSE;
-        let limit = if is_pause { Allowance::Nothing } else { Rate::parse_limit(limit)?.into() };
+        let limit = if is_pause { Allowance::Paused } else { Rate::parse_limit(limit)?.into() };
         let limit_at = |is_within: bool| if is_within { limit } else { Allowance::Unlimited };
-        let minutes = (0..WEEK_MINUTES).zip(minutes_of(windows)?);
-        let entries = tidied(minutes.map(|(minute, is)| (WeekMinute(minute), limit_at(is))).collect());
+        let minutes = (0..MINUTES_PER_WEEK).zip(parse_minute_mask(windows)?);
+        let entries = dedup_entries(
+            minutes.map(|(minute, in_window)| (WeekMinute(minute), limit_at(in_window))).collect(),
+        );
         if is_pause && entries.len() == 1 {
             return Err(Error::invalid("a limit of 0 for the whole week never ends: use `larder pause`"));
         }
         Ok(Self { entries, text: written.join(" ") })
     }
 
-    /// Returns the windows of a limit as they were written. There are none for one that always holds, and for
-    /// a timetable in the syntax of rclone.
+    /// Returns the windows as they were written. The list is empty for a plain limit and for rclone syntax.
     pub fn windows(&self) -> Vec<String> {
-        let windows = parts_of(&self.text).filter(|_| !is_rclone_syntax(&self.text));
-        let windows = windows.and_then(|(_, windows)| windows_in(windows)).unwrap_or_default();
+        let windows = split_limit_and_windows(&self.text).filter(|_| !is_rclone_syntax(&self.text));
+        let windows = windows.and_then(|(_, windows)| split_windows(windows)).unwrap_or_default();
         windows.iter().map(WeeklyWindow::to_string).collect()
     }
 
-    /// Returns the lowest rate of the week, or `None` if there is none at any time. Pauses do not count.
-    pub fn lowest(&self) -> Option<Rate> {
+    /// Returns the lowest rate limit of the week, ignoring pauses, or `None` if there is no rate limit.
+    pub fn lowest_rate(&self) -> Option<Rate> {
         self.entries.iter().filter_map(|(_, limit)| limit.rate()).min()
     }
 
@@ -187,34 +192,35 @@ impl Timetable {
         self.entries.len() == 1
     }
 
-    /// Returns true if nothing may move at some times.
+    /// Returns true if the timetable pauses transfers at any time.
     pub fn has_pauses(&self) -> bool {
-        self.entries.iter().any(|(_, limit)| *limit == Allowance::Nothing)
+        self.entries.iter().any(|(_, limit)| *limit == Allowance::Paused)
     }
 
-    /// Returns the limit at `minute`. There is none in a pause: see [`Timetable::pause_at`].
-    pub fn at(&self, minute: WeekMinute) -> Option<Rate> {
+    /// Returns the rate limit at `minute`. This is also `None` during a pause; see
+    /// [`Timetable::pause_minutes_left`].
+    pub fn rate_at(&self, minute: WeekMinute) -> Option<Rate> {
         self.entries[self.index_at(minute)].1.rate()
     }
 
-    /// Returns how many minutes after the beginning of `minute` a pause ends, up to a week. Returns `None` if
-    /// data may move at `minute`.
-    pub fn pause_at(&self, minute: WeekMinute) -> Option<u16> {
+    /// If transfers are paused at `minute`, returns the number of minutes from the start of that minute until
+    /// they resume, up to a week.
+    pub fn pause_minutes_left(&self, minute: WeekMinute) -> Option<u16> {
         let index = self.index_at(minute);
-        // Neighbours differ, so the next entry ends the pause.
+        // Adjacent entries differ, so the next entry ends the pause.
         let (WeekMinute(end), _) = self.entries[(index + 1) % self.entries.len()];
-        let is_pause = self.entries[index].1 == Allowance::Nothing;
-        is_pause.then(|| (end + WEEK_MINUTES - minute.0) % WEEK_MINUTES)
+        let is_pause = self.entries[index].1 == Allowance::Paused;
+        is_pause.then(|| (end + MINUTES_PER_WEEK - minute.0) % MINUTES_PER_WEEK)
     }
 
-    /// Returns the index of the entry that holds at `minute`.
+    /// Returns the index of the entry in effect at `minute`.
     fn index_at(&self, minute: WeekMinute) -> usize {
         let before = self.entries.partition_point(|(start, _)| *start <= minute);
         before.checked_sub(1).unwrap_or(self.entries.len() - 1)
     }
 }
 
-/// The timetable as it was written, which [`Timetable::parse`] reads.
+/// Formats the timetable as it was written, so [`Timetable::parse`] can parse the output.
 impl fmt::Display for Timetable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
@@ -222,7 +228,7 @@ impl fmt::Display for Timetable {
 }
 
 /// Drops entries that change nothing.
-fn tidied(sorted: Vec<(WeekMinute, Allowance)>) -> Vec<(WeekMinute, Allowance)> {
+fn dedup_entries(sorted: Vec<(WeekMinute, Allowance)>) -> Vec<(WeekMinute, Allowance)> {
     let mut entries: Vec<(WeekMinute, Allowance)> = Vec::new();
     for entry in sorted {
         entries.pop_if(|last| last.0 == entry.0);
@@ -241,7 +247,7 @@ fn is_rclone_syntax(text: &str) -> bool {
 }
 
 /// Splits `2MiB/s mon-fri 08:00-18:00` into the limit and its windows. Returns `None` if there are none.
-fn parts_of(text: &str) -> Option<(&str, &str)> {
+fn split_limit_and_windows(text: &str) -> Option<(&str, &str)> {
     let text = text.trim();
     let last = text.rsplit(char::is_whitespace).next()?;
     let first_end = text.find(char::is_whitespace).filter(|_| last.contains(':'))?;
@@ -252,18 +258,18 @@ fn parts_of(text: &str) -> Option<(&str, &str)> {
     Some((&text[..end], text[end..].trim_start()))
 }
 
-/// Parses a limit, or that of `direction` in a pair `UP:DOWN`.
-fn limit_of(text: &str, direction: Direction) -> Result<Option<Rate>> {
+/// Parses a limit. For an `UP:SERVER_DOWN` pair, parses the half that `direction` selects.
+fn parse_directional_limit(text: &str, direction: Direction) -> Result<Option<Rate>> {
     let half = match (text.split_once(':'), direction) {
         (Some((up, _)), Direction::Up) => up,
         (Some((_, down)), Direction::Down) => down,
         (None, _) => text,
     };
-    Rate::parse_limit(half).or_else(|error| rclone_rate(half).ok_or(error))
+    Rate::parse_limit(half).or_else(|error| parse_rclone_rate(half).ok_or(error))
 }
 
 /// Parses `512k`, `10M`, `1.5G` or `100` (KiB) per second, in powers of 1024.
-fn rclone_rate(text: &str) -> Option<Option<Rate>> {
+fn parse_rclone_rate(text: &str) -> Option<Option<Rate>> {
     let (number, shift) = match text.char_indices().last()? {
         (at, 'b' | 'B') => (&text[..at], 0),
         (at, 'k' | 'K') => (&text[..at], 10),
@@ -300,7 +306,7 @@ mod tests {
             let always = read(text);
             assert!(always.is_constant());
             assert_eq!(
-                (always.at(WeekMinute::new(SUN, 23, 59)), always.to_string()),
+                (always.rate_at(WeekMinute::new(SUN, 23, 59)), always.to_string()),
                 (rate(text), text.into())
             );
         }
@@ -310,12 +316,12 @@ mod tests {
     fn rclone_timetables_are_parsed() {
         let daily = read("08:00,512k 12:00,10M 13:00,512k 18:00,30M 23:00,off");
         for day in MON..=SUN {
-            let at = |hour, minute| daily.at(WeekMinute::new(day, hour, minute));
+            let at = |hour, minute| daily.rate_at(WeekMinute::new(day, hour, minute));
             assert_eq!((at(7, 59), at(8, 0), at(12, 30)), (None, rate("512KiB/s"), rate("10MiB/s")));
             assert_eq!((at(22, 59), at(23, 0), at(0, 0)), (rate("30MiB/s"), None, None));
         }
         let weekly = read("Mon-00:00,512 Fri-23:59,10M Sat-10:00,1M Sun-20:00,off");
-        let at = |day, hour, minute| weekly.at(WeekMinute::new(day, hour, minute));
+        let at = |day, hour, minute| weekly.rate_at(WeekMinute::new(day, hour, minute));
         assert_eq!((at(MON, 0, 0), at(FRI, 23, 58)), (rate("512KiB/s"), rate("512KiB/s")));
         assert_eq!(
             (at(FRI, 23, 59), at(SAT, 10, 0), at(SUN, 21, 0)),
@@ -325,26 +331,27 @@ mod tests {
         let down = Timetable::parse(both, Direction::Down).expect("the pair is valid");
         let up = Timetable::parse(both, Direction::Up).expect("the pair is valid");
         let noon = WeekMinute::new(MON, 12, 0);
-        assert_eq!((up.at(noon), down.at(noon)), (rate("10MiB/s"), rate("100KiB/s")));
-        assert_eq!(up.at(WeekMinute::new(MON, 21, 0)), None);
+        assert_eq!((up.rate_at(noon), down.rate_at(noon)), (rate("10MiB/s"), rate("100KiB/s")));
+        assert_eq!(up.rate_at(WeekMinute::new(MON, 21, 0)), None);
     }
 
     #[test]
     fn a_rate_applies_only_within_its_window() {
-        let office = Timetable::within("2MiB/s", "mon-fri 08:00-18:00").expect("the window is valid");
-        let at = |day, hour, minute| office.at(WeekMinute::new(day, hour, minute));
+        let office = Timetable::with_windows("2MiB/s", "mon-fri 08:00-18:00").expect("the window is valid");
+        let at = |day, hour, minute| office.rate_at(WeekMinute::new(day, hour, minute));
         assert_eq!((at(MON, 7, 59), at(MON, 8, 0), at(FRI, 17, 59), at(FRI, 18, 0)), {
             let limit = rate("2MiB/s");
             (None, limit, limit, None)
         });
         assert_eq!((at(SAT, 12, 0), at(SUN, 12, 0)), (None, None));
         // Across midnight, and across the end of the week.
-        let nights = Timetable::within("1MiB/s", "Sunday,fri-sat 22:00-06:00").expect("the window is valid");
-        let at = |day, hour| nights.at(WeekMinute::new(day, hour, 0)).is_some();
+        let nights =
+            Timetable::with_windows("1MiB/s", "Sunday,fri-sat 22:00-06:00").expect("the window is valid");
+        let at = |day, hour| nights.rate_at(WeekMinute::new(day, hour, 0)).is_some();
         assert_eq!((at(SUN, 23), at(MON, 5), at(MON, 6), at(MON, 23)), (true, true, false, false));
         assert_eq!((at(FRI, 5), at(FRI, 22), at(SAT, 5), at(SUN, 5)), (false, true, true, true));
-        let whole = Timetable::within("1MiB/s", "00:00-24:00").expect("the window is valid");
-        assert!(whole.is_constant() && whole.at(WeekMinute::new(SUN, 12, 0)) == rate("1MiB/s"));
+        let whole = Timetable::with_windows("1MiB/s", "00:00-24:00").expect("the window is valid");
+        assert!(whole.is_constant() && whole.rate_at(WeekMinute::new(SUN, 12, 0)) == rate("1MiB/s"));
         for window in [office, nights, whole] {
             assert_eq!(read(&window.to_string()), window);
         }
@@ -353,20 +360,20 @@ mod tests {
     #[test]
     fn a_rate_can_apply_in_several_windows() {
         let both = read("1 MiB/s mon-fri 08:00-18:00 22:00-23:00");
-        let at = |day, hour| both.at(WeekMinute::new(day, hour, 0)).is_some();
+        let at = |day, hour| both.rate_at(WeekMinute::new(day, hour, 0)).is_some();
         assert_eq!((at(MON, 9), at(MON, 19), at(MON, 22)), (true, false, true));
         assert_eq!((at(SAT, 9), at(SAT, 22)), (false, true));
         assert_eq!(both.windows(), ["mon-fri 08:00-18:00", "22:00-23:00"]);
-        assert_eq!((both.lowest(), read("off 08:00-09:00").lowest()), (rate("1MiB/s"), None));
+        assert_eq!((both.lowest_rate(), read("off 08:00-09:00").lowest_rate()), (rate("1MiB/s"), None));
         let list = read("08:00,512k 12:00,10M 18:00,off");
-        assert_eq!((list.windows().len(), list.lowest()), (0, rate("512KiB/s")));
+        assert_eq!((list.windows().len(), list.lowest_rate()), (0, rate("512KiB/s")));
         assert!(read("2MiB/s").windows().is_empty());
-        assert!(Timetable::within("1M", &"08:00-09:00 ".repeat(51)).is_err());
+        assert!(Timetable::with_windows("1M", &"08:00-09:00 ".repeat(51)).is_err());
     }
 
     #[test]
-    fn errors_name_the_wrong_word_and_its_position() {
-        for (text, place) in [
+    fn errors_point_at_the_invalid_word() {
+        for (text, expected) in [
             ("08:00,512k 25:00,1M", "\"25:00,1M\" at character 12 has no valid time of day"),
             ("08:00,fast", "\"08:00,fast\" at character 1 has no valid rate"),
             ("08:00,1M 09:00", "\"09:00\" at character 10 does not have the form"),
@@ -381,9 +388,9 @@ mod tests {
             ("", "expected a rate such as 2MiB/s"),
         ] {
             let error = Timetable::parse(text, Direction::Up).expect_err(text).to_string();
-            assert!(error.contains(place), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
-        for (window, place) in [
+        for (window, expected) in [
             ("mon-fri 08:00", "\"08:00\" at character 9 is not a range of times"),
             ("mon-fry 08:00-18:00", "\"mon-fry\" at character 1 is not a day"),
             ("sat,,sun 08:00-18:00", "at character 5 is not a day"),
@@ -393,8 +400,8 @@ mod tests {
             ("", "expected a window such as mon-fri"),
             ("mon tue 08:00-09:00", "expected a window such as mon-fri"),
         ] {
-            let error = Timetable::within("off", window).expect_err(window).to_string();
-            assert!(error.contains(place), "{window}: {error}");
+            let error = Timetable::with_windows("off", window).expect_err(window).to_string();
+            assert!(error.contains(expected), "{window}: {error}");
         }
     }
 }

@@ -5,32 +5,32 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 
-/// The words for [`FileType`].
-const TYPES: [&str; 4] = ["file", "folder", "symlink", "special"];
+/// The JSON values of [`FileType`], in the order of its variants.
+const FILE_TYPE_NAMES: [&str; 4] = ["file", "folder", "symlink", "special"];
 
 /// The type of an entry in a folder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FileType {
-    /// An ordinary file.
+    /// A regular file.
     #[default]
     File,
     /// A folder.
     Folder,
     /// A symbolic link.
     Symlink,
-    /// A device, a pipe or a socket, which only a mount can use.
+    /// A device file, pipe or socket. These can only be used through a mount.
     #[serde(other)]
     Special,
 }
 
 impl FileType {
-    /// Returns its word in JSON.
-    pub fn word(self) -> &'static str {
-        TYPES[self as usize]
+    /// Returns the string that represents this type in JSON.
+    pub fn as_str(self) -> &'static str {
+        FILE_TYPE_NAMES[self as usize]
     }
 
-    /// Returns the type of a node.
+    /// Returns the file type for a node of the given kind.
     pub fn from_kind(kind: NodeKind) -> Self {
         match kind {
             NodeKind::File => FileType::File,
@@ -44,94 +44,95 @@ impl FileType {
 }
 
 pub(crate) fn file_type() -> ObjectBuilder {
-    ObjectBuilder::new().schema_type(Type::String).enum_values(Some(TYPES))
+    ObjectBuilder::new().schema_type(Type::String).enum_values(Some(FILE_TYPE_NAMES))
 }
 
 /// A file or a folder.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct FileEntry {
-    /// The id in the project. It stays the same when the file or folder gets another path.
+    /// The ID within the project. It does not change when the file or folder is moved or renamed.
     pub id: String,
     /// The path in the project, such as `Photos/beach.jpg`.
     pub path: String,
-    /// The last name of the path; empty for the project itself.
+    /// The last component of the path. Empty for the project root.
     pub name: String,
     #[serde(rename = "type")]
     #[schema(schema_with = file_type)]
     pub kind: FileType,
     /// The size in bytes; 0 for a folder.
     pub size: u64,
-    /// The number of entries in a folder. It is null for a file, and while the server does not know it.
+    /// The number of entries in a folder. Null for a file, or if the server does not know the count yet.
     pub items: Option<usize>,
-    /// The size of all files in and below a folder, in bytes. Only the description of one present folder with
-    /// up to 20,000 files and folders has it; otherwise it is null.
+    /// The total size of all files in a folder and its subfolders, in bytes. Only set when you request the
+    /// metadata of a single folder in its current state, and the folder holds at most 20,000 files and
+    /// folders. Null otherwise.
     pub total_size: Option<u64>,
-    /// The BLAKE3 hash of the content. It is null for a folder, and if the server does not know it: some
-    /// seconds after a change of a file with more than some 100 KiB, or longer if it is large; and for a file
-    /// with more than 1 TiB of holes. For a content that only a device has, it is the one that the device has
-    /// reported.
+    /// The BLAKE3 hash of the content. Null for a folder, or if the server does not know the hash. For files
+    /// above roughly 100 KiB, the hash becomes available a few seconds after a change, or later for large
+    /// files. Files with more than 1 TiB of holes have no hash. For device-hosted content, this is the hash
+    /// that the device reported.
     pub hash: Option<String>,
-    /// The media type that the name stands for; null for a folder.
+    /// The media type, derived from the file name. Null for a folder.
     pub mime_type: Option<String>,
-    /// When the content changed.
+    /// When the content was last modified.
     #[schema(format = DateTime)]
     pub modified_at: String,
-    /// It grows with each change. A change can require it with `if_version`.
+    /// Increases with every change. Pass it as `if_version` to make a change conditional.
     pub version: u64,
-    /// The permissions of the caller: `read`, `write`.
+    /// The caller's permissions: `read`, `write`.
     pub permissions: Vec<String>,
-    /// The user who has locked it; null if none has.
+    /// The user who holds a lock on this entry, or null if it is not locked.
     pub locked_by: Option<String>,
-    /// How much of the content is at the server: `available`, `partial` or `online-only`. A device has the
-    /// rest.
+    /// How much of the content is stored on the server: `available`, `partial` or `online-only`. The rest is
+    /// hosted on a device.
     pub residency: String,
-    /// The devices that have the content, if one of them published the file.
+    /// The devices that host the content, if the file was published from a device.
     pub held_by: Vec<HoldingDevice>,
-    /// The devices of the caller whose rules always keep it. They may not have fetched it yet. It is missing
-    /// if there are none, and in events.
+    /// The caller's devices whose sync rules pin this entry. They may not have downloaded it yet. Omitted if
+    /// there are none, and in events.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub on_devices: Vec<PinningDevice>,
 }
 
-/// A device that has the content of a file.
+/// A device that hosts the content of a file.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct HoldingDevice {
-    /// The id of the device.
+    /// The device ID.
     pub device_id: String,
-    /// Its name; empty if it was removed.
+    /// The device name. Empty if the device was removed.
     pub name: String,
-    /// True if the file can be read from it now.
+    /// True if the file can currently be read from this device.
     pub online: bool,
-    /// When the server last received something from it; null if that is not known.
+    /// When the server last heard from the device, or null if unknown.
     #[schema(format = DateTime)]
     pub last_seen_at: Option<String>,
 }
 
-/// A device whose rules always keep a file.
+/// A device whose sync rules pin a file, so that the device always keeps it.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct PinningDevice {
-    /// The id of the device.
+    /// The device ID.
     pub id: String,
     pub name: String,
 }
 
-/// The locks that were ended.
+/// The locks that were released.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct EndedLocks {
-    /// The first 2,000 or so, and fewer if their paths are long.
+    /// The released locks, limited to about the first 2,000, or fewer if their paths are long.
     pub locks: Vec<EndedLock>,
 }
 
-/// A lock that was ended.
+/// A lock that was released.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct EndedLock {
-    /// The user who held it.
+    /// The user who held the lock.
     pub user: String,
-    /// When it would have ended by itself.
+    /// When the lock would have expired.
     #[schema(format = DateTime)]
     pub until: String,
-    /// The file or folder that it was on.
+    /// The path of the file or folder that was locked.
     pub path: String,
 }
 
@@ -141,9 +142,9 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn words_are_those_that_types_become() {
+    fn type_names_match_their_json_values() {
         let kinds = [NodeKind::File, NodeKind::Folder, NodeKind::Symlink, NodeKind::Fifo];
-        assert_eq!(json!(kinds.map(FileType::from_kind)), json!(TYPES));
-        assert_eq!(kinds.map(|kind| FileType::from_kind(kind).word()), TYPES);
+        assert_eq!(json!(kinds.map(FileType::from_kind)), json!(FILE_TYPE_NAMES));
+        assert_eq!(kinds.map(|kind| FileType::from_kind(kind).as_str()), FILE_TYPE_NAMES);
     }
 }

@@ -1,20 +1,21 @@
-//! Earlier versions and deleted files, and their restores.
+//! Listing and restoring earlier versions and deleted files.
 
 use crate::files::{FileEntry, FileType, file_type};
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Display};
 use utoipa::ToSchema;
 
-/// Who made a change, with the names of that time.
+/// The author of a change. The names are those in use when the change was made.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangeAuthor {
-    /// The name of the user; null if that is not known.
+    /// The user name, or null if unknown.
     pub user: Option<String>,
-    /// The name of the device or app password; null for a browser. `server` is the machine of the server.
+    /// The name of the device or app password. Null for a browser, and `server` for a change made on the
+    /// server's machine.
     pub device: Option<String>,
 }
 
-/// Names the user and the device, such as `anna (laptop)`. Empty if both are unknown.
+/// Formats the user and device, for example `anna (laptop)`. Empty if both are unknown.
 impl Display for ChangeAuthor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.user, &self.device) {
@@ -24,70 +25,70 @@ impl Display for ChangeAuthor {
     }
 }
 
-/// A state that a path had.
+/// One version in the history of a path.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct FileVersion {
-    /// Counts from 1, the oldest. It may change when old versions are deleted.
+    /// The version number, starting at 1 for the oldest. Numbers may change when old versions are deleted.
     pub number: u64,
-    /// Its type.
+    /// The type of the entry.
     #[serde(rename = "type")]
     #[schema(schema_with = file_type)]
     pub kind: FileType,
     /// The size in bytes; 0 for a folder.
     pub size: u64,
-    /// When the content changed.
+    /// When the content was last modified.
     #[schema(format = DateTime)]
     pub modified_at: String,
-    /// When the path got this state. A restore with this time brings it back.
+    /// When this version became current. Pass this time to a restore to get the version back.
     #[schema(format = DateTime)]
     pub since: String,
-    /// When the state ended; null for the present one.
+    /// When this version stopped being current. Null for the current version.
     #[schema(format = DateTime)]
     pub until: Option<String>,
-    /// True if it ended by deletion.
+    /// True if this version stopped being current because it was deleted.
     pub deleted: bool,
-    /// The present path of the file, if it was moved.
+    /// The current path of the file, if it has been moved.
     pub now_at: Option<String>,
-    /// Who made this version.
+    /// Who created this version.
     #[serde(default)]
     #[schema(required = true)]
     pub by: ChangeAuthor,
 }
 
-/// A state to bring back.
+/// Selects the version to restore.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VersionToRestore {
-    /// The path that had it.
+    /// The path whose history contains the version.
     pub path: String,
-    /// Its number.
+    /// The version number.
     pub number: Option<u64>,
-    /// A time at which the path had it. A folder gets back what it contained then. Without a number and a
-    /// time, the newest earlier state comes back.
+    /// Restores the version that was current at this time. A folder is restored with the contents it had
+    /// then. If both `number` and `at` are omitted, the most recent earlier version is restored.
     #[schema(format = DateTime)]
     pub at: Option<String>,
-    /// The path that gets it, if that is another one.
+    /// The destination path, to restore to a different location.
     pub to: Option<String>,
 }
 
 /// A deleted file or folder.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct DeletedFile {
-    /// For a restore. It is valid as long as the file is in the history.
+    /// The ID to pass to a restore. It is valid for as long as the file remains in the history.
     pub id: String,
-    /// The path that it had.
+    /// The path before deletion.
     pub path: String,
-    /// The last name of the path.
+    /// The last component of the path.
     pub name: String,
-    /// Its type.
+    /// The type of the entry.
     #[serde(rename = "type")]
     #[schema(schema_with = file_type)]
     pub kind: FileType,
     /// The size in bytes; 0 for a folder.
     pub size: u64,
-    /// How many files and folders were directly in a folder; null for a file, and for more than 10,000.
+    /// The number of direct children that a folder had. Null for a file, or if there were more than 10,000.
     pub items: Option<u64>,
-    /// When the content changed.
+    /// When the content was last modified.
     #[schema(format = DateTime)]
     pub modified_at: String,
     /// When it was deleted.
@@ -102,40 +103,44 @@ pub struct DeletedFile {
 /// A file or folder that was restored.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RestoredFile {
-    /// The file or folder as it is now.
+    /// The file or folder after the restore.
     pub file: FileEntry,
-    /// How many files and folders in it were restored with it. 0 if an earlier request with the same
-    /// Idempotency-Key was interrupted, but had restored it.
+    /// The number of files and folders that were restored inside it. This is 0 if an earlier request with the
+    /// same `Idempotency-Key` completed the restore but was then interrupted.
     pub members: u64,
-    /// How many others in it stay deleted.
+    /// The number of files and folders inside it that remain deleted.
     pub left: u64,
 }
 
-/// What was restored.
+/// The result of restoring several files.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RestoredFiles {
-    /// How many files and folders were restored, without those in these folders.
+    /// The number of files and folders restored, not counting the contents of those folders.
     pub restored: u64,
-    /// How many others came back in these folders.
+    /// The number of files and folders restored inside those folders.
     pub members: u64,
-    /// The paths of the first 1,000.
+    /// The first 1,000 restored paths.
     pub paths: Vec<String>,
-    /// The first 1,000 that could not be restored.
+    /// The first 1,000 entries that could not be restored.
     pub problems: Vec<RestoreProblem>,
 }
 
 /// A deleted file that could not be restored.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RestoreProblem {
-    /// The path that it had.
+    /// The path before deletion.
     pub path: String,
-    /// The reason.
+    /// The cause of the error. See `ErrorCode`.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub code: String,
+    /// Why the restore failed.
     pub what: String,
 }
 
-/// How many files were deleted again.
+/// The result of deleting restored files again.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct DeletedAgain {
-    /// Files and folders, without those in these folders.
+    /// The number of files and folders deleted, not counting the contents of those folders.
     pub deleted: u64,
 }

@@ -1,12 +1,31 @@
-//! The requests and answers of the REST API. The server, devices and commands use the same types, and the
-//! description of the API is made of them and of their comments. A type that only the server needs stays
-//! beside its handler in `larder-rest`.
+//! Request and response types of the REST API.
 //!
-//! Servers and devices are updated at different times. So a field that is added later needs a default where
-//! it is read, and is left out of a request that does not use it. A device must also read answers with
-//! words that only later releases know: see [`words`].
+//! The server, devices and the CLI all share these types, and the OpenAPI document is generated from them and
+//! their doc comments. Types that only the server needs live next to their handlers in `larder-rest-api`.
+//!
+//! Start with [`FileEntry`] and [`Project`], the main resources. List endpoints wrap their results in a
+//! [`ListPage`]. Timestamps are RFC 3339 strings, which the [`time`] module formats and parses.
+//!
+//! # Compatibility
+//! Servers and devices are upgraded independently. A newly added field therefore needs a default for
+//! deserialization, and must be omitted from requests that do not use it. Devices must also accept responses
+//! that contain enum values from newer releases; see [`words`].
+//!
+//! # Example
+//! ```
+//! use larder_rest_proto::{ListPage, Member};
+//!
+//! let body = r#"{
+//!     "items": [{ "user": "anna", "role": "owner", "joined": "2027-03-20T14:00:00Z" }],
+//!     "next_cursor": null
+//! }"#;
+//! let page: ListPage<Member> = serde_json::from_str(body).unwrap();
+//!
+//! assert_eq!(page.items[0].user, "anna");
+//! assert!(page.next_cursor.is_none());
+//! ```
 
-#![allow(missing_docs, reason = "comments become the description of the API, where some fields need none")]
+#![allow(missing_docs, reason = "doc comments become the API description, where some fields need none")]
 
 mod files;
 mod history;
@@ -30,12 +49,12 @@ pub use {
 
 use serde::{Deserialize, Serialize};
 
-/// A page of a list.
+/// One page of a paginated list.
 #[derive(Serialize, Deserialize)]
 pub struct ListPage<T> {
-    /// The entries.
+    /// The items on this page.
     pub items: Vec<T>,
-    /// The cursor of the next page; null at the end.
+    /// The cursor for the next page, or null on the last page.
     pub next_cursor: Option<String>,
 }
 
@@ -46,7 +65,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn answers_of_a_later_release_are_read() {
+    fn parses_responses_from_a_newer_release() {
         let project =
             json!({ "id": "p1", "name": "a", "role": "guest", "used": 0, "members": 1, "tags": [] });
         let project: Project = serde_json::from_value(project).expect("the project is valid");
@@ -71,18 +90,11 @@ mod tests {
         });
         let download: RequestedDownload = serde_json::from_value(download).expect("the download is valid");
         assert_eq!(download.download_id, "7");
+        let transfer = json!({ "status": "failed", "error_code": "eaten" });
+        let transfer: RoomTransfer = serde_json::from_value(transfer).expect("the transfer is valid");
+        assert_eq!((transfer.status, transfer.error_code), (RoomStatus::Failed, None));
         let orders = json!({ "orders": [{ "action": "restart" }, { "action": "pause" }] });
-        let DeviceOrders { orders } = serde_json::from_value(orders).expect("the orders are valid");
+        let DeviceOrders { orders } = serde_json::from_value(orders).expect("the commands are valid");
         assert_eq!(orders, [DeviceOrder { action: DeviceAction::Pause, file: None }]);
-    }
-
-    #[test]
-    fn events_of_an_earlier_server_are_read() {
-        let event = json!({
-            "time": "2026-12-21T00:00:00Z", "actor": "ann", "address": "::1", "event": "member-set",
-            "project": "p1", "object": "ben", "settings": [], "purged_at": null, "result": null,
-        });
-        let event: Event = serde_json::from_value(event).expect("the event needs no outcome");
-        assert_eq!(event.project.as_deref(), Some("p1"));
     }
 }

@@ -1,41 +1,41 @@
-//! The progress of a file, with the names of earlier interfaces. Other programs read these names, here and in
-//! `larder status --json`, so they must not change.
+//! File transfer progress, using the field names of earlier APIs. External tools read these fields, both here
+//! and in `larder status --json`, so the names must not change.
 
 use larder_core::ByteSize;
 use larder_policy::transfer::percent_of;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A part of a file in these numbers, in bytes.
+/// The size of a slice, the unit of the slice counters, in bytes.
 const SLICE_BYTES: u64 = 1 << 20;
 
-/// The progress of a file, with the names of earlier interfaces.
+/// The progress of a file transfer, using the field names of earlier APIs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FileProgress {
-    /// The name of the file.
+    /// The file name.
     pub filename: String,
-    /// How many slices have arrived. A slice is a MiB of the file.
+    /// The number of slices received. A slice is 1 MiB of the file.
     pub slices_received: u64,
-    /// How many there are.
+    /// The total number of slices.
     pub total_slices: u64,
-    /// From 0 to 100, which means all.
+    /// Progress from 0 to 100, where 100 means complete.
     pub percentage_complete: u64,
-    /// True once all has arrived.
+    /// True once the whole file has been received.
     pub is_complete: bool,
-    /// The size of the file.
+    /// The file size in bytes.
     pub size_bytes: u64,
-    /// The same for people, such as `1.5 MiB`.
+    /// The file size in human-readable form, such as `1.5 MiB`.
     pub size_human: String,
-    /// The mean speed over the last ten seconds.
+    /// The average speed over the last ten seconds.
     pub speed_bytes_per_sec: u64,
-    /// The same for people, such as `1.5 MiB/s`.
+    /// The speed in human-readable form, such as `1.5 MiB/s`.
     pub speed_human: String,
-    /// The time left at this speed; null if nothing moves.
+    /// The estimated time remaining at the current speed. Null if no data is being transferred.
     pub eta_seconds: Option<u64>,
 }
 
 impl FileProgress {
-    /// Describes the file at `path`, of which `done_bytes` have arrived.
+    /// Computes the progress of the file at `path`, of which `done_bytes` have been received.
     pub fn new(path: &str, done_bytes: u64, size_bytes: u64, speed_bytes_per_sec: u64) -> Self {
         let is_complete = done_bytes >= size_bytes;
         let total_slices = size_bytes.div_ceil(SLICE_BYTES);

@@ -1,4 +1,4 @@
-//! Projects, their members, and invitations to them.
+//! Projects, members and invitations.
 
 use crate::words;
 use larder_core::Role;
@@ -8,71 +8,73 @@ use utoipa::ToSchema;
 /// A project.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Project {
-    /// The id, which never changes. URLs take it, or the name.
+    /// The project ID, which never changes. URLs accept either the ID or the name.
     pub id: String,
-    /// The name under which the caller sees it.
+    /// The project name as the caller sees it.
     pub name: String,
-    /// What the caller may do in it; null for a project of others, which admins see, too.
+    /// The caller's role in the project. Null if the caller is an admin who can see the project but is not a
+    /// member.
     #[serde(default, deserialize_with = "words::known_role")]
     #[schema(schema_with = words::role_or_null)]
     pub role: Option<Role>,
-    /// The user against whose quota its files count, too; null for `home`.
+    /// The user whose quota the project's files also count against. Null for `home`.
     pub payer: Option<String>,
-    /// The most bytes of its files; null without a limit.
+    /// The maximum total size of the project's files in bytes, or null if unlimited.
     pub quota: Option<u64>,
-    /// The bytes of its files.
+    /// The total size of the project's files in bytes.
     pub used: u64,
-    /// How many days its history is kept; null for as long as that of `home`.
+    /// How many days of history are kept. Null means the same as for `home`.
     pub history_days: Option<u32>,
-    /// When older history is purged because `history_days` was lowered. Until then, a higher number keeps it.
-    /// Null if no purge is pending.
+    /// When older history will be purged because `history_days` was lowered. Raising the value before then
+    /// keeps that history. Null if no purge is pending.
     #[schema(format = DateTime)]
     pub history_purged_at: Option<String>,
     /// The number of members.
     pub members: u64,
-    /// When a deleted project is purged; null for one in use.
+    /// When a deleted project will be purged. Null if the project has not been deleted.
     #[schema(format = DateTime)]
     pub purged_at: Option<String>,
-    /// The version, for `if_version`. Answers to a creation lack it.
+    /// The version to pass as `if_version`. Omitted from the response to a create request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
 }
 
-/// A project to add.
+/// A request to create a project.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewProject {
-    /// At most 100 bytes.
+    /// The project name, at most 100 bytes.
     pub name: String,
-    /// The most bytes of its files. Only admins may set it.
+    /// The maximum total size of the project's files in bytes. Only admins can set it.
     pub quota: Option<u64>,
-    /// How many days its history is kept.
+    /// How many days of history to keep.
     pub history_days: Option<u32>,
 }
 
-/// Changes of a project. Absent fields stay as they are.
+/// A request to update a project. Omitted fields are left unchanged.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ProjectChange {
-    /// A new name.
+    /// The new name.
     pub name: Option<String>,
-    /// The most bytes of its files; null removes the limit. Only admins may change it.
+    /// The maximum total size of the project's files in bytes. Null removes the limit. Only admins can change
+    /// it.
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub quota: Option<Option<u64>>,
-    /// How many days its history is kept; null for as long as that of `home`. A lower number applies after 7
-    /// days.
+    /// How many days of history to keep. Null means the same as for `home`. A lower value takes effect after
+    /// 7 days.
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u32>)]
     pub history_days: Option<Option<u32>>,
-    /// Refuse the change if the project has another version.
+    /// If set, the update is rejected unless the project is at this version.
     pub if_version: Option<u64>,
 }
 
 /// A deleted project.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct DeletedProject {
-    /// Until then it can be restored.
+    /// When the project will be purged. It can be restored until then.
     #[schema(format = DateTime)]
     pub purged_at: String,
 }
@@ -80,7 +82,7 @@ pub struct DeletedProject {
 /// A member of a project.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Member {
-    /// The name of the user.
+    /// The user name.
     pub user: String,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::role)]
@@ -90,17 +92,17 @@ pub struct Member {
     pub joined: String,
 }
 
-/// A member to add, or to give another role.
+/// A request to add a member, or to change the role of an existing member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewMember {
-    /// The name of the user.
+    /// The user name.
     pub user: String,
     #[schema(schema_with = words::role)]
     pub role: Role,
 }
 
-/// A new role.
+/// A request to change a member's role.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MemberChange {
@@ -108,92 +110,93 @@ pub struct MemberChange {
     pub role: Role,
 }
 
-/// The new owner of a project.
+/// A request to give a project a new owner.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewOwner {
-    /// The name of the user.
+    /// The user name of the new owner.
     pub user: String,
 }
 
 /// An invitation to a project.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Invite {
-    /// 16 hexadecimal digits.
+    /// The invitation ID: 16 hexadecimal digits.
     pub id: String,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::role)]
     pub role: Role,
-    /// The user who made it, or `(operator)` for a command on the server's machine.
+    /// The user who created the invitation, or `(operator)` if it was created by a command on the server's
+    /// machine.
     pub by: String,
-    /// When it was made.
+    /// When the invitation was created.
     #[schema(format = DateTime)]
     pub made: String,
-    /// When it ends.
+    /// When the invitation expires.
     #[schema(format = DateTime)]
     pub expires: String,
-    /// How many users can still join with it.
+    /// How many more users can join with this invitation.
     pub uses: u32,
 }
 
-/// An invitation to make.
+/// A request to create an invitation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewInvite {
     #[schema(schema_with = words::role_or_null)]
     pub role: Option<Role>,
-    /// When it ends, within a year. Without it, it lasts 7 days.
+    /// When the invitation expires, at most a year from now. Defaults to 7 days from now.
     #[schema(format = DateTime)]
     pub expires: Option<String>,
-    /// How many users can join with it, up to 1,000. Without it, one.
+    /// How many users can join with the invitation, up to 1,000. Defaults to 1.
     pub uses: Option<u32>,
 }
 
-/// A new invitation.
+/// A newly created invitation.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct CreatedInvite {
-    /// The entry, as in lists.
+    /// The invitation as it appears in lists.
     #[serde(flatten)]
     pub invite: Invite,
-    /// The secret. No other answer contains it.
+    /// The secret token. It is only returned in this response.
     pub token: String,
-    /// The page on which people accept the invitation: a URL, or a path if the server does not know its
-    /// public URL. It contains the secret.
+    /// The page where the invitation can be accepted. This is a URL, or a path if the server does not know
+    /// its public URL. It contains the secret token.
     pub link: String,
 }
 
-/// An invitation, as the invited people see it.
+/// An invitation, as shown to the invitee.
 #[derive(Serialize, ToSchema)]
 pub struct Invitation {
-    /// The name of the project.
+    /// The project name.
     pub project: String,
     #[schema(schema_with = words::role)]
     pub role: Role,
-    /// The user who invites, or `(operator)`.
+    /// The user who created the invitation, or `(operator)`.
     pub by: String,
-    /// When the invitation ends.
+    /// When the invitation expires.
     #[schema(format = DateTime)]
     pub expires: String,
 }
 
-/// The account of a new user. A user who is logged in sends none of this.
+/// The credentials for a new account. A user who is already logged in omits both fields.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAccount {
-    /// Letters, digits and `. _ - @`, at most 64 bytes.
+    /// The user name: letters, digits and `. _ - @`, at most 64 bytes.
     pub name: Option<String>,
-    /// 8 to 1,024 bytes.
+    /// The password, 8 to 1,024 bytes.
     pub password: Option<String>,
 }
 
-/// The membership of a user who has accepted an invitation.
+/// The membership that results from accepting an invitation.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Membership {
-    /// The name of the user.
+    /// The user name.
     pub user: String,
-    /// The id of the project.
+    /// The project ID.
     pub project: String,
-    /// The name under which the user sees the project.
+    /// The project name as the user sees it.
     pub name: String,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::role)]

@@ -1,124 +1,124 @@
-//! What a device reports about a project that it has mounted or published, and the orders that it gets in
-//! return. Both ends use these types, so a field that is added later needs a default.
+//! Status reports that a device sends for a project it has mounted or published, and the commands it receives
+//! in response. Both sides use these types, so any newly added field needs a default.
 
 use larder_policy::TransferState;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-/// The most conflicts, and the most fetches, that a report lists.
-pub const REPORTED_MAX: usize = 10;
-/// The longest text in a report, in bytes. Files with longer paths are only counted.
-pub const REPORTED_TEXT_MAX_BYTES: usize = 512;
+/// The maximum length of each list (conflicts and fetches) in a report.
+pub const MAX_REPORTED_FILES: usize = 10;
+/// The maximum length of a string in a report, in bytes. Files with longer paths are counted but not listed.
+pub const MAX_REPORTED_TEXT_BYTES: usize = 512;
 
-/// The state of a device in one project.
+/// The status of a device in one project.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct DeviceReport {
-    /// The number in the event that asked for the report.
+    /// The number from the event that requested this report.
     pub number: u64,
     /// The operating system, such as `Debian GNU/Linux 13 (trixie)`.
     pub system: String,
-    /// What the device stores of the project, in bytes.
+    /// How much of the project is stored on the device, in bytes.
     pub kept_bytes: u64,
-    /// The free space of its disk, in bytes.
+    /// The free disk space on the device, in bytes.
     pub free_bytes: u64,
-    /// The number of changes that it has not sent yet.
+    /// The number of local changes that have not been uploaded yet.
     pub unsent: u64,
-    /// True if it pauses what it sends, what it fetches, or both.
+    /// True if uploads, downloads or both are paused.
     pub paused: bool,
-    /// The number of files that were changed both there and elsewhere.
+    /// The number of files that were changed both on this device and elsewhere.
     pub conflicts: u64,
-    /// Up to 10 of them.
+    /// Up to 10 of the conflicting files.
     pub conflict_files: Vec<ReportedConflict>,
-    /// The number of files that it is fetching.
+    /// The number of files being downloaded.
     pub fetches: u64,
-    /// Up to 10 of them.
+    /// Up to 10 of the files being downloaded.
     pub fetch_files: Vec<ReportedFetch>,
 }
 
 /// A file that was changed both on a device and elsewhere.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ReportedConflict {
-    /// The id of the copy, for orders.
+    /// The ID of the conflict copy, for use in commands.
     pub id: String,
-    /// The path of the file with the content of the server.
+    /// The path of the file that holds the server's content.
     pub path: String,
-    /// The path of the copy with the content of the device.
+    /// The path of the conflict copy, which holds the device's content.
     pub copy: String,
 }
 
-/// A file that a device is fetching.
+/// A file that a device is downloading.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ReportedFetch {
-    /// The id of the file, for orders.
+    /// The file ID, for use in commands.
     pub id: String,
     /// The path in the project.
     pub path: String,
-    /// The state, in the words of transfers: `in_progress`, `pending` or `paused`.
+    /// The download status, with the same values as for transfers: `in_progress`, `pending` or `paused`.
     #[schema(value_type = String)]
     pub status: TransferState,
-    /// True if the device fetches it because a rule keeps it there.
+    /// True if the device is downloading the file because a sync rule pins it.
     pub pinned: bool,
-    /// The part of the file that the device has, in bytes.
+    /// How many bytes of the file the device has.
     pub bytes_transferred: u64,
-    /// The size of the file.
+    /// The file size in bytes.
     pub total_bytes: u64,
-    /// The mean speed over the last ten seconds.
+    /// The average speed over the last ten seconds.
     pub speed_bytes_per_sec: u64,
 }
 
-/// What a user lets a device do: `pause` or `resume` everything or the fetch of a file, `cancel` that fetch,
-/// `free` the space of what need not stay, or settle a conflict with `keep_local`, `keep_server` or
-/// `keep_both`.
+/// An action that a user can trigger on a device. `pause` and `resume` apply to everything or to the download
+/// of one file, and `cancel` cancels such a download. `free` frees the space used by content that does not
+/// have to stay on the device. `keep_local`, `keep_server` and `keep_both` resolve a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeviceAction {
-    /// As `larder pause`.
+    /// Equivalent to `larder pause`.
     Pause,
-    /// As `larder resume`.
+    /// Equivalent to `larder resume`.
     Resume,
-    /// As `larder admin cancel`.
+    /// Equivalent to `larder admin cancel`.
     Cancel,
-    /// As `larder free`.
+    /// Equivalent to `larder free`.
     Free,
-    /// As `larder conflicts --keep local`.
+    /// Equivalent to `larder conflicts --keep local`.
     KeepLocal,
-    /// As `larder conflicts --keep server`.
+    /// Equivalent to `larder conflicts --keep server`.
     KeepServer,
-    /// As `larder conflicts --keep both`.
+    /// Equivalent to `larder conflicts --keep both`.
     KeepBoth,
 }
 
-/// An order for a device.
+/// A command for a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeviceOrder {
-    /// What to do.
+    /// The action to perform.
     pub action: DeviceAction,
-    /// The id of the file; null for the whole project.
+    /// The file ID, or null for the whole project.
     pub file: Option<u64>,
 }
 
-/// The answer to a report. A device that gets orders carries them out, and reports again.
+/// The response to a report. If it contains commands, the device executes them and then reports again.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct DeviceOrders {
-    /// The orders, oldest first. Each is in one answer only.
+    /// The commands, oldest first. Each command is delivered only once.
     #[serde(deserialize_with = "known_orders")]
     pub orders: Vec<DeviceOrder>,
 }
 
-/// Reads orders, without those that only later releases know.
-fn known_orders<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<DeviceOrder>, D::Error> {
-    let all = Vec::<Value>::deserialize(from)?;
+/// Deserializes a list of commands, skipping any that this release does not understand.
+fn known_orders<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<DeviceOrder>, D::Error> {
+    let all = Vec::<Value>::deserialize(deserializer)?;
     Ok(all.into_iter().filter_map(|order| serde_json::from_value(order).ok()).collect())
 }
 
 impl DeviceReport {
-    /// Returns true if its lists and texts are within their limits.
-    pub fn is_short(&self) -> bool {
+    /// Returns true if all lists and strings in the report are within their size limits.
+    pub fn is_within_limits(&self) -> bool {
         let conflicts = self.conflict_files.iter().flat_map(|file| [&file.id, &file.path, &file.copy]);
         let fetches = self.fetch_files.iter().flat_map(|file| [&file.id, &file.path]);
         let mut texts = conflicts.chain(fetches).chain([&self.system]);
-        self.conflict_files.len().max(self.fetch_files.len()) <= REPORTED_MAX
-            && texts.all(|text| text.len() <= REPORTED_TEXT_MAX_BYTES)
+        self.conflict_files.len().max(self.fetch_files.len()) <= MAX_REPORTED_FILES
+            && texts.all(|text| text.len() <= MAX_REPORTED_TEXT_BYTES)
     }
 }

@@ -1,41 +1,39 @@
-//! Rooms, in which people send files to one another: requests, answers, and the messages of the socket.
+//! Requests, responses and WebSocket messages for rooms, where people send files to each other.
 //!
-//! The server passes signatures on, and cannot check them. See `docs/design/room-keys.md`.
+//! The server relays signatures but cannot verify them. See `docs/design/room-keys.md`.
 
 use crate::words;
+use larder_core::{ErrorCode, ErrorParams};
 use serde::{Deserialize, Serialize};
 use std::ops::{Not, Range};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
-/// The header with the token of a participant. The cookie counts only for GET and HEAD.
+/// The header that carries a participant's token. The cookie is only accepted for GET and HEAD.
 pub const ROOM_TOKEN_HEADER: &str = "larder-room";
-/// The size of a chunk if the offer names none, in bytes.
+/// The default chunk size in bytes, used if the offer does not specify one.
 pub const ROOM_CHUNK_BYTES: u32 = 64 << 10;
-/// The longest body with a piece, in bytes. Source: the default of `client_max_body_size` in nginx.
-pub const ROOM_PIECE_MAX_BYTES: u64 = 1 << 20;
-/// The bytes that sealing adds to a piece: a nonce of 24, and a tag of 16.
-pub const ROOM_SEAL_BYTES: u64 = larder_core::PieceCipher::ADDED_BYTES as u64;
-/// The most entries in the list of an offer.
-pub const ROOM_FILES_MAX: usize = 100_000;
-/// The most folders that the paths of an offer name, as [`room_folder_count`] counts them.
-pub const ROOM_FOLDERS_MAX: usize = 2 * ROOM_FILES_MAX;
-/// The error of a transfer in which nothing has moved for too long. The same offer lets it go on.
-pub const ROOM_NO_ACTIVITY: &str = "no activity";
-/// A part of the error for a piece that has arrived damaged. It is requested again, or its transfer fails.
-pub const ROOM_PIECE_DAMAGED: &str = "the piece is damaged";
+/// The maximum size of a request body that carries a part, in bytes. Matches the default
+/// `client_max_body_size` of nginx.
+pub const MAX_ROOM_PART_BYTES: u64 = 1 << 20;
+/// The encryption overhead per part: a 24-byte nonce and a 16-byte tag.
+pub const ROOM_ENCRYPTION_OVERHEAD_BYTES: u64 = larder_core::PartCipher::OVERHEAD_BYTES as u64;
+/// The maximum number of entries in an offer's file list.
+pub const MAX_ROOM_FILES: usize = 100_000;
+/// The maximum number of folders in an offer's paths, as counted by [`room_folder_count`].
+pub const MAX_ROOM_FOLDERS: usize = 2 * MAX_ROOM_FILES;
 
-/// A room to open.
+/// A request to create a room.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct NewRoom {
-    /// 1 to 64 letters, digits, `-` and `_`, which the client chooses, such as `4827`.
+    /// The room ID, chosen by the client, such as `4827`: 1 to 64 letters, digits, `-` and `_`.
     pub room_id: String,
-    /// What participants show to join: 16 to 128 letters. Larder's clients derive 64 hexadecimal digits from
-    /// the code.
+    /// The secret that participants present in order to join: 16 to 128 characters. Larder's clients use 64
+    /// hexadecimal digits derived from the room code.
     pub proof: String,
 }
 
-/// A room that is open.
+/// An open room.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct OpenedRoom {
     pub room_id: String,
@@ -43,153 +41,156 @@ pub struct OpenedRoom {
     pub expires_at: String,
 }
 
-/// A request to join a room. With an earlier token in the header or the cookie, the client is the same
-/// participant again, also after a restart of the server.
+/// A request to join a room. A client that sends its previous token in the header or cookie rejoins as the
+/// same participant, even after a server restart.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct RoomJoin {
     pub proof: String,
-    /// The name that the others see. The default is that of the user, or `Guest`.
+    /// The display name shown to other participants. Defaults to the user name, or `Guest`.
     #[serde(default)]
     pub name: String,
 }
 
-/// The place of a participant in a room.
+/// The ID and token of a participant who has joined a room.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct JoinedRoom {
     pub participant_id: String,
-    /// The value of the header `Larder-Room`: 64 hexadecimal digits.
+    /// The value for the `Larder-Room` header: 64 hexadecimal digits.
     pub token: String,
 }
 
-/// A participant of a room.
+/// A participant in a room.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct RoomParticipant {
     pub participant_id: String,
-    /// The name that the participant chose.
+    /// The display name that the participant chose.
     pub name: String,
-    /// The account; null for a guest.
+    /// The participant's user account, or null for a guest.
     pub user: Option<String>,
-    /// True while the participant has a socket.
+    /// True while the participant has an open WebSocket connection.
     pub online: bool,
 }
 
-/// A room, as one participant sees it.
+/// A room, as seen by one participant.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct RoomEntry {
     pub room_id: String,
     #[schema(format = DateTime)]
     pub expires_at: String,
-    /// The participant who asks.
+    /// The ID of the participant who made the request.
     pub participant_id: String,
     pub participants: Vec<RoomParticipant>,
-    /// The offers for all, and what this participant sends or receives, oldest first.
+    /// The offers made to everyone, and the transfers that this participant sends or receives, oldest first.
     pub transfers: Vec<RoomTransfer>,
 }
 
-/// The offers for all, and what a participant sends or receives.
+/// The offers made to everyone, and the transfers that a participant sends or receives.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RoomTransfers {
     pub transfers: Vec<RoomTransfer>,
 }
 
-/// A file in an offer of several.
+/// A file in a multi-file offer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RoomFile {
-    /// Names with `/` between them. It ends with `/` for an empty folder.
+    /// The path, with `/` as the separator. A trailing `/` denotes an empty folder.
     pub path: String,
     pub size: u64,
-    /// Milliseconds since 1970.
+    /// The modification time in milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub modified_ms: Option<i64>,
     #[serde(default, skip_serializing_if = "Not::not")]
     pub executable: bool,
 }
 
-/// Returns the number of folders that a receiver makes for a list. One path can name thousands.
+/// Returns the number of folders that a receiver has to create for a file list. Note that a single path can
+/// contain thousands of folders.
 pub fn room_folder_count(files: &[RoomFile]) -> usize {
     let mut paths: Vec<&[u8]> = files.iter().map(|file| file.path.as_bytes()).collect();
     paths.sort_unstable();
     let mut count = 0;
-    let mut before: &[u8] = &[];
+    let mut previous: &[u8] = &[];
     for path in paths {
-        let shared_bytes = path.iter().zip(before).take_while(|(own, other)| own == other).count();
+        let shared_bytes = path.iter().zip(previous).take_while(|(own, other)| own == other).count();
         count += path[shared_bytes..].iter().filter(|byte| **byte == b'/').count();
-        before = path;
+        previous = path;
     }
     count
 }
 
-/// The files of a transfer, in the order of their content. The list is empty for a single file.
+/// The files of a transfer, in the order in which their content is sent. Empty for a single-file transfer.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RoomFiles {
     pub files: Vec<RoomFile>,
 }
 
-/// An offer. A repetition with the same `transfer_id` only adds the hash, and then needs no other fields.
+/// An offer to send files. Repeating an offer with the same `transfer_id` only adds the hash, so the other
+/// fields can then be omitted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct RoomOffer {
-    /// 32 hexadecimal digits in lower case. The server chooses them if the sender does not.
+    /// 32 lowercase hexadecimal digits. Generated by the server if omitted.
     pub transfer_id: Option<String>,
-    /// The name of the file, or of the whole. It has no `/`.
+    /// The name of the file, or of the offer as a whole if it has several files. Must not contain `/`.
     pub filename: String,
-    /// In bytes. With `files`, it is the sum of their sizes.
+    /// The size in bytes. If `files` is given, this is the sum of their sizes.
     #[serde(alias = "size")]
     pub file_size: u64,
     pub mime_type: Option<String>,
-    /// The participant who may accept it; null for all.
+    /// The participant who can accept the offer, or null for everyone.
     pub receiver_id: Option<String>,
-    /// The unit of progress: 16 to 512 KiB, in bytes. The default is 64 KiB.
+    /// The unit in which progress is counted, in bytes: 16 to 512 KiB. Defaults to 64 KiB.
     pub chunk_size: Option<u32>,
-    /// True if the sender can seal pieces.
+    /// True if the sender can encrypt parts.
     pub sealed: bool,
-    /// Up to 100,000 files. The content of the transfer is theirs, one after the other.
+    /// Up to 100,000 files. The content of the transfer is their concatenation.
     pub files: Vec<RoomFile>,
-    /// The signature of this description.
+    /// The signature over the offer's metadata.
     pub signature: Option<String>,
     /// The hash of the content.
     pub file_hash: Option<String>,
     pub hash_signature: Option<String>,
 }
 
-/// How a receiver accepts an offer. A repetition returns the same transfer.
+/// A request to accept an offer. Repeating it returns the same transfer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct RoomAccept {
-    /// True if the receiver can open sealed pieces.
+    /// True if the receiver can decrypt encrypted parts.
     pub sealed: bool,
-    /// The signature of this answer.
+    /// The signature over this acceptance.
     pub signature: Option<String>,
-    /// True if the receiver will report `verified`, so that the sender can wait for that.
+    /// True if the receiver will report `verified`, so that the sender can wait for that report.
     pub verifies: bool,
 }
 
-/// Why a receiver rejects an offer.
+/// A request to reject an offer, with an optional reason.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct RoomReject {
     pub reason: Option<String>,
 }
 
-/// What a receiver reports. An empty report shows that it is still at work.
+/// A status report from a receiver. An empty report serves as a keepalive.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct RoomReport {
-    /// How much it has, if the bytes do not pass the server.
+    /// The number of bytes received, for transfers that do not go through the server.
     pub bytes_transferred: Option<u64>,
-    /// True if it has stored and verified everything.
+    /// True if the receiver has stored and verified all content.
     pub verified: bool,
-    /// The signature of `verified`.
+    /// The signature for `verified`.
     pub signature: Option<String>,
-    /// Why it gives up, such as a full disk. The transfer fails, also after `completed`. The sender may
-    /// report this, too, also about an offer: all its transfers then fail.
+    /// The reason for giving up, such as a full disk. This fails the transfer, even if it is already
+    /// `completed`. The sender can also report an error, either for a transfer or for an offer, which fails
+    /// all transfers of that offer.
     pub error: Option<String>,
 }
 
-/// The state of a transfer in a room.
+/// The status of a transfer in a room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoomStatus {
-    /// It is not accepted yet, no bytes have moved yet, or the sender is away.
+    /// The offer has not been accepted, no data has been sent yet, or the sender is disconnected.
     #[default]
     Pending,
     Active,
@@ -200,23 +201,23 @@ pub enum RoomStatus {
     Rejected,
 }
 
-/// A transfer in a room, or an offer for all. Each participant who accepts such an offer gets a transfer with
-/// an id of its own.
+/// A transfer in a room, or an offer made to everyone. Each participant who accepts such an offer gets a
+/// separate transfer with its own ID.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct RoomTransfer {
-    /// 32 hexadecimal digits.
+    /// The transfer ID: 32 hexadecimal digits.
     pub transfer_id: String,
-    /// The id that the sender chose.
+    /// The ID of the offer, as chosen by the sender.
     pub offer_id: String,
     pub room_id: String,
     pub sender_id: String,
-    /// Null in an offer for all.
+    /// The receiving participant. Null for an offer made to everyone.
     pub receiver_id: Option<String>,
     pub filename: String,
     pub file_size: u64,
     pub mime_type: Option<String>,
-    /// The length of the list of files; 0 for a single file.
+    /// The number of entries in the file list, or 0 for a single file.
     pub file_count: u64,
     pub chunk_size: u32,
     pub total_chunks: u64,
@@ -224,7 +225,7 @@ pub struct RoomTransfer {
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = status)]
     pub status: RoomStatus,
-    /// From 0 to 100, with two decimals.
+    /// Progress from 0 to 100, with two decimal places.
     pub progress_percent: f64,
     pub bytes_transferred: u64,
     pub speed_bytes_per_s: u64,
@@ -233,19 +234,23 @@ pub struct RoomTransfer {
     pub started_at: Option<String>,
     #[schema(format = DateTime)]
     pub completed_at: Option<String>,
-    /// Why it failed, or was cancelled or rejected.
+    /// Why the transfer failed, or was canceled or rejected.
     pub error: Option<String>,
-    /// True if only a timeout has ended it. It goes on when its sender repeats the offer.
+    /// The same reason in machine-readable form. See `ErrorCode`.
+    #[serde(deserialize_with = "ErrorCode::deserialize_known")]
+    #[schema(value_type = Option<String>)]
+    pub error_code: Option<ErrorCode>,
+    /// True if the transfer only stopped because it timed out. It resumes when the sender repeats the offer.
     pub lapsed: bool,
-    /// The participant who is away, and for whom the transfer waits.
+    /// The disconnected participant that the transfer is waiting for.
     pub waiting_for: Option<String>,
-    /// True once the receiver has accepted it.
+    /// True once the receiver has accepted the offer.
     pub accepted: bool,
-    /// What the offer says in `sealed`.
+    /// The value of `sealed` in the offer.
     pub offer_sealed: bool,
-    /// What the receiver has said in `sealed`.
+    /// The value of `sealed` in the receiver's acceptance.
     pub accept_sealed: bool,
-    /// True if the pieces are sealed: both ends have said so.
+    /// True if the parts are encrypted, which is the case when both sides have set `sealed`.
     pub sealed: bool,
     /// The signature of the offer.
     pub signature: Option<String>,
@@ -254,13 +259,13 @@ pub struct RoomTransfer {
     pub hash_signature: Option<String>,
     /// True if the receiver will report `verified`.
     pub verifies: bool,
-    /// True once the receiver has reported that it has stored and verified everything.
+    /// True once the receiver has reported that it has stored and verified all content.
     pub verified: bool,
     pub verified_signature: Option<String>,
-    /// Where the receiver gets the content, once it has accepted. It begins with `/api`: a client puts the
-    /// address of the server before it, with its base path.
+    /// Where the receiver downloads the content after accepting. This is a path that starts with `/api`, so
+    /// prefix it with the server URL, including any base path.
     pub content_url: Option<String>,
-    /// True if both ends are browsers in one network, and the server is not in it.
+    /// True if both sides are browsers on the same network and the server is outside that network.
     pub direct: bool,
 }
 
@@ -268,11 +273,12 @@ fn status() -> ObjectBuilder {
     words::one_of(&["pending", "active", "paused", "completed", "failed", "cancelled", "rejected"])
 }
 
-/// A message from the server. Each one with a transfer replaces what the client knows of that transfer.
+/// A message from the server. A message that carries a transfer replaces the client's previous state for that
+/// transfer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum RoomMessage {
-    /// The first message of a socket. It comes again when a participant comes or goes.
+    /// The first message on a new connection. It is sent again whenever a participant joins or leaves.
     RoomState(RoomEntry),
     /// A new offer.
     FileShareOffer {
@@ -285,39 +291,47 @@ pub enum RoomMessage {
         transfer: RoomTransfer,
         reason: Option<String>,
     },
-    /// Progress, four times a second at most. Also each other change, at once: a pause, a failure, the hash.
+    /// A progress update, sent at most four times per second. Other changes, such as a pause, a failure or
+    /// the hash, are sent immediately.
     FileShareProgress {
         transfer: RoomTransfer,
     },
-    /// The receiver's connection has taken all bytes. It comes again with `verified`.
+    /// All bytes have been written to the receiver's connection. Sent again once the transfer is `verified`.
     FileShareComplete {
         transfer: RoomTransfer,
     },
-    /// Asks the sender for one piece, which it sends with `PUT …/chunks/{first_chunk}`. Several are requested
-    /// at a time, and those that are missing again on a new socket. 409 means that it is not needed any more.
+    /// Requests one part from the sender, who uploads it with `PUT …/chunks/{first_chunk}`. Several parts are
+    /// requested at a time, and missing parts are requested again after a reconnect. Status 409 means that
+    /// the part is no longer needed.
     FileShareRequest {
         transfer_id: String,
         first_chunk: u64,
         chunks: u64,
     },
-    /// What another participant has sent, with all its fields.
+    /// A message relayed from another participant, with all of its fields.
     Signal {
         from: String,
         #[serde(flatten)]
         fields: serde_json::Map<String, serde_json::Value>,
     },
-    /// The server has refused a message. `status` is that of the same call over HTTP.
+    /// The server rejected a message. `status` is the status code that the equivalent HTTP request would
+    /// return.
     Error {
         status: u16,
+        /// The name of the [`ErrorCode`].
+        #[serde(default)]
+        code: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        params: Option<ErrorParams>,
         message: String,
         transfer_id: Option<String>,
     },
-    /// A message of a later release.
+    /// A message type from a newer release.
     #[serde(other)]
     Unknown,
 }
 
-/// The common fields of a message from a participant. Its other fields depend on its type.
+/// The fields common to all messages from a participant. The remaining fields depend on the message type.
 ///
 /// | `type` | other fields |
 /// |---|---|
@@ -332,62 +346,63 @@ pub struct ParticipantMessage {
     #[serde(rename = "type")]
     pub kind: String,
     pub transfer_id: Option<String>,
-    /// The participant who gets a `SIGNAL`.
+    /// The recipient of a `SIGNAL`.
     pub to: Option<String>,
 }
 
-/// How content is cut into pieces, the units that a sender sends and seals. All but the last one are equally
-/// long. Sealed content consists of the sealed pieces.
+/// Describes how content is split into parts, the units that a sender encrypts and uploads. All parts except
+/// the last have the same length. Encrypted content is the concatenation of the encrypted parts.
 #[derive(Clone, Copy, Debug)]
 pub struct RoomPieces {
-    /// The length of the plain content, in bytes.
+    /// The plaintext length of the content, in bytes.
     pub file_size: u64,
-    /// In bytes.
+    /// The chunk size in bytes.
     pub chunk_size: u32,
-    pub sealed: bool,
+    pub encrypted: bool,
 }
 
 impl RoomPieces {
-    /// Returns the number of chunks in a whole piece.
-    pub fn chunks(self) -> u64 {
-        ((ROOM_PIECE_MAX_BYTES - ROOM_SEAL_BYTES) / u64::from(self.chunk_size.max(1))).max(1)
+    /// Returns the number of chunks in a full part.
+    pub fn chunks_per_part(self) -> u64 {
+        ((MAX_ROOM_PART_BYTES - ROOM_ENCRYPTION_OVERHEAD_BYTES) / u64::from(self.chunk_size.max(1))).max(1)
     }
 
-    /// Returns the plain length of a whole piece, in bytes.
-    pub fn plain_bytes(self) -> u64 {
-        self.chunks() * u64::from(self.chunk_size.max(1))
+    /// Returns the plaintext length of a full part, in bytes.
+    pub fn plaintext_bytes(self) -> u64 {
+        self.chunks_per_part() * u64::from(self.chunk_size.max(1))
     }
 
-    /// Returns the length of a whole piece as it is sent, in bytes.
-    pub fn sent_bytes(self) -> u64 {
-        self.plain_bytes() + self.seal_bytes()
+    /// Returns the length of a full part on the wire, in bytes.
+    pub fn wire_bytes(self) -> u64 {
+        self.plaintext_bytes() + self.overhead_bytes()
     }
 
-    /// Returns the number of pieces. Empty content has none.
+    /// Returns the number of parts, which is 0 for empty content.
     pub fn count(self) -> u64 {
-        self.file_size.div_ceil(self.plain_bytes())
+        self.file_size.div_ceil(self.plaintext_bytes())
     }
 
-    /// Returns the plain bytes of the piece with this number. Its first chunk is `piece * chunks()`.
-    pub fn plain_range(self, piece: u64) -> Range<u64> {
-        let start = piece.saturating_mul(self.plain_bytes()).min(self.file_size);
-        start..start.saturating_add(self.plain_bytes()).min(self.file_size)
+    /// Returns the plaintext byte range of the given part. The part's first chunk is `part *
+    /// chunks_per_part()`.
+    pub fn plaintext_range(self, part: u64) -> Range<u64> {
+        let start = part.saturating_mul(self.plaintext_bytes()).min(self.file_size);
+        start..start.saturating_add(self.plaintext_bytes()).min(self.file_size)
     }
 
-    /// Returns the length of the content as it is sent, in bytes.
+    /// Returns the length of the whole content on the wire, in bytes.
     pub fn content_bytes(self) -> u64 {
-        self.file_size.saturating_add(self.count().saturating_mul(self.seal_bytes()))
+        self.file_size.saturating_add(self.count().saturating_mul(self.overhead_bytes()))
     }
 
-    /// Returns what sealing adds to each piece, in bytes.
-    pub fn seal_bytes(self) -> u64 {
-        if self.sealed { ROOM_SEAL_BYTES } else { 0 }
+    /// Returns the encryption overhead per part, in bytes.
+    pub fn overhead_bytes(self) -> u64 {
+        if self.encrypted { ROOM_ENCRYPTION_OVERHEAD_BYTES } else { 0 }
     }
 }
 
 impl RoomTransfer {
-    /// Returns how the content is cut into pieces.
-    pub fn pieces(&self) -> RoomPieces {
-        RoomPieces { file_size: self.file_size, chunk_size: self.chunk_size, sealed: self.sealed }
+    /// Returns how the content is split into parts.
+    pub fn part_layout(&self) -> RoomPieces {
+        RoomPieces { file_size: self.file_size, chunk_size: self.chunk_size, encrypted: self.sealed }
     }
 }

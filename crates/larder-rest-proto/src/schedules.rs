@@ -8,36 +8,36 @@ use std::collections::BTreeMap;
 use utoipa::ToSchema;
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 
-/// A maintenance task of the server.
+/// A server maintenance task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ServerTask {
     /// Verifies every stored byte.
     Scrub,
-    /// Deletes history that is past its end, and chunks that nothing refers to.
+    /// Deletes expired history and unreferenced chunks.
     GarbageCollection,
-    /// Counts the events of the audit log since the last report.
+    /// Counts the audit log events since the last report.
     AuditReport,
-    /// Tries a restore from the copy of the drive.
+    /// Performs a test restore from the backup.
     RestoreDrill,
 }
 
-/// The resolution of a conflict: the content of a file that was changed on both sides.
+/// How to resolve a conflict, that is, which content to keep when a file was changed on both sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Resolution {
-    /// Both contents are kept, in two files.
+    /// Keep both versions as separate files.
     KeepBoth,
-    /// The content that was modified last.
+    /// Keep the most recently modified version.
     KeepNewest,
-    /// That of the device.
+    /// Keep the device's version.
     KeepLocal,
-    /// That of the server.
+    /// Keep the server's version.
     KeepServer,
 }
 
 impl Resolution {
-    /// Returns the name in the REST API, which is also an argument of `larder sync`.
+    /// Returns the name used in the REST API and as an argument of `larder sync`.
     pub fn name(self) -> &'static str {
         match self {
             Resolution::KeepBoth => "keep_both",
@@ -48,22 +48,22 @@ impl Resolution {
     }
 }
 
-/// How often something runs.
+/// How often a schedule runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ScheduleType {
-    /// Each day.
+    /// Every day.
     #[default]
     Daily,
-    /// On one day of each week.
+    /// Once a week.
     Weekly,
-    /// On one day of each month.
+    /// Once a month.
     Monthly,
     /// Whenever a file changes.
     OnChange,
 }
 
-/// A day of the week, as clients write it.
+/// A day of the week in a request, given by name or by number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum DayOfWeek {
@@ -71,16 +71,16 @@ pub enum DayOfWeek {
     Number(u8),
 }
 
-/// A schedule to make, for a folder of a device, or for a task of the server.
+/// A request to create a schedule that either syncs a folder on a device or runs a server task.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct NewSchedule {
-    /// The device: its name, its id, or `current` for the one that sends this.
+    /// The name or ID of the device, or `current` for the device making the request.
     pub device_id: Option<String>,
     #[schema(schema_with = words::server_task_or_null)]
     pub task: Option<ServerTask>,
     #[schema(schema_with = words::schedule_type)]
     pub schedule_type: ScheduleType,
-    /// The time at which it runs, such as `02:00`. Only `on_change` has none.
+    /// The time of day to run at, such as `02:00`. Required except for `on_change`.
     pub time_of_day: Option<String>,
     #[schema(schema_with = day_of_week)]
     pub day_of_week: Option<DayOfWeek>,
@@ -88,92 +88,93 @@ pub struct NewSchedule {
     pub day_of_month: Option<i8>,
     #[schema(schema_with = words::short_month_or_null)]
     pub short_month: Option<ShortMonth>,
-    /// The name of the time zone, such as `Europe/Berlin`; `UTC` without it.
+    /// The time zone name, such as `Europe/Berlin`. Defaults to `UTC`.
     pub time_zone: Option<String>,
-    /// True if files that were deleted on one side are deleted on the other one, too.
+    /// If true, files deleted on one side are also deleted on the other.
     pub sync_deletions: Option<bool>,
     #[schema(schema_with = words::resolution_or_null)]
     pub resolve_conflicts: Option<Resolution>,
-    /// The folder on the device. Without it, one in the home directory with the name of the other folder.
+    /// The folder on the device. Defaults to a folder in the home directory with the same name as the remote
+    /// folder.
     pub local_path: Option<String>,
-    /// The project, and a folder in it, such as `photos/2026`; `home` without it.
+    /// The project and a folder in it, such as `photos/2026`. Defaults to `home`.
     pub remote_path: Option<String>,
-    /// The only times at which a run may begin, such as `mon-fri 20:00-06:00`.
+    /// The time window in which a run may start, such as `mon-fri 20:00-06:00`.
     pub window: Option<String>,
 }
 
 /// Returns the schema of a day of the week in a request.
 fn day_of_week() -> ObjectBuilder {
-    let about = "For `weekly`: a name such as `monday`, or a number from 1 for Monday to 7 for Sunday";
+    let description = "For `weekly`: a name such as `monday`, or a number from 1 for Monday to 7 for Sunday";
     let kinds = SchemaType::from_iter([Type::String, Type::Integer, Type::Null]);
-    ObjectBuilder::new().schema_type(kinds).description(Some(about))
+    ObjectBuilder::new().schema_type(kinds).description(Some(description))
 }
 
 /// A schedule.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct ScheduleEntry {
-    /// 16 hexadecimal digits.
+    /// The schedule ID: 16 hexadecimal digits.
     #[serde(default)]
     #[schema(required = true)]
     pub id: String,
-    /// The same, for earlier clients.
+    /// Same as `id`, for older clients.
     pub schedule_id: String,
-    /// The id of the device that runs it; null for the server.
+    /// The ID of the device that runs the schedule, or null for a server task.
     pub device_id: Option<String>,
     #[serde(default, deserialize_with = "words::known")]
     #[schema(schema_with = words::server_task_or_null)]
     pub task: Option<ServerTask>,
-    /// How often it runs. The server decides when that is, unless it is `on_change`.
+    /// How often the schedule runs. The server determines the run times, except for `on_change`.
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::schedule_type)]
     pub schedule_type: ScheduleType,
-    /// The time at which it runs; null for `on_change`.
+    /// The time of day at which the schedule runs. Null for `on_change`.
     pub time_of_day: Option<String>,
-    /// The name of the day in lower case; null unless it is `weekly`.
+    /// The lowercase name of the weekday. Only set for `weekly`.
     pub day_of_week: Option<String>,
-    /// The day, and -1 for the last one; null unless it is `monthly`.
+    /// The day of the month, or -1 for the last day. Only set for `monthly`.
     pub day_of_month: Option<i8>,
     #[serde(default, deserialize_with = "words::known")]
     #[schema(schema_with = words::short_month_or_null)]
     pub short_month: Option<ShortMonth>,
-    /// The name of the time zone.
+    /// The time zone name.
     pub time_zone: String,
-    /// The only times at which a run may begin; null for any.
+    /// The time window in which a run may start, or null for any time.
     pub window: Option<String>,
-    /// The folder on the device. One that begins with `~/` is in the home directory of its user.
+    /// The folder on the device. A leading `~/` refers to the home directory of the device's user.
     pub local_path: Option<String>,
-    /// The project, and the folder in it.
+    /// The project and the folder in it.
     pub remote_path: Option<String>,
-    /// True if deletions are synchronised, too.
+    /// True if deletions are also synced.
     pub sync_deletions: bool,
-    /// What a file contains that was changed on both sides; null for the default of the device.
+    /// Which content to keep when a file was changed on both sides. Null means the device's default.
     #[serde(default, deserialize_with = "words::known")]
     #[schema(schema_with = words::resolution_or_null)]
     pub resolve_conflicts: Option<Resolution>,
-    /// False while it does not run.
+    /// False if the schedule is disabled.
     pub enabled: bool,
-    /// True while it runs.
+    /// True while a run is in progress.
     pub running: bool,
-    /// The next run; null while it is disabled, and for `on_change`.
+    /// The time of the next run. Null if the schedule is disabled, and for `on_change`.
     #[schema(format = DateTime)]
     pub next_run_at: Option<String>,
-    /// The next five runs.
+    /// The times of the next five runs.
     pub next_runs: Vec<String>,
-    /// When the last run began; null if there was none.
+    /// When the last run started, or null if the schedule has never run.
     #[schema(format = DateTime)]
     pub last_run_at: Option<String>,
-    /// How it ended.
+    /// The result of the last run.
     pub last_result: Option<RunResult>,
 }
 
-/// How a run ended.
+/// The result of a run.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct RunResult {
-    /// False if it failed.
+    /// False if the run failed.
     pub success: bool,
-    /// Statistics: numbers by name.
+    /// Statistics, as a map from counter name to value.
     pub counts: BTreeMap<String, u64>,
-    /// Why it failed.
+    /// Why the run failed.
     pub error: Option<String>,
 }
 
@@ -184,63 +185,63 @@ impl From<RunOutcome> for RunResult {
     }
 }
 
-/// The result of a run, or its progress.
+/// The result or progress of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOutcome {
     /// Statistics by name, such as `uploaded` or `freed_bytes`.
     #[serde(default)]
     pub counts: BTreeMap<String, u64>,
-    /// Why it failed; `None` if it succeeded.
+    /// Why the run failed, or `None` if it succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
 impl RunOutcome {
-    /// Returns the statistics of a command, from its answer in JSON: the numbers in it, and the lengths of
-    /// its lists.
-    pub fn from_answer(answer: &Value) -> Self {
+    /// Extracts statistics from a command's JSON output: the value of each numeric field and the length of
+    /// each array.
+    pub fn from_response(response: &Value) -> Self {
         let amount = |value: &Value| value.as_u64().or_else(|| Some(value.as_array()?.len() as u64));
-        let fields = answer.as_object().into_iter().flatten();
+        let fields = response.as_object().into_iter().flatten();
         let counts = fields.filter_map(|(name, value)| Some((name.clone(), amount(value)?))).collect();
         Self { counts, error: None }
     }
 }
 
-/// The answer to a device that asks for a run.
+/// The response to a device that polls for its next run.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct NextRun {
-    /// The run that the device has to carry out now; null if none is due.
+    /// The run that the device should execute now, or null if none is due.
     pub run: Option<DueRun>,
-    /// When the next one is due; null if that is unknown.
+    /// When the next run is due, or null if unknown.
     #[schema(format = DateTime)]
     pub next_at: Option<String>,
 }
 
-/// A run that is due. Its lease ends five minutes after the last report.
+/// A run that is due. Its lease expires five minutes after the last report.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct DueRun {
-    /// The id of the lease, which each report contains.
+    /// The lease ID, which must be included in every report.
     pub lease: String,
-    /// When the run is cancelled; null for `on_change`, which has no end.
+    /// The deadline at which the run is canceled. Null for `on_change`, which runs indefinitely.
     #[schema(format = DateTime)]
     pub ends_at: Option<String>,
-    /// The schedule, with the result of the run before this one.
+    /// The schedule, including the result of the previous run.
     pub schedule: ScheduleEntry,
 }
 
-/// A report about a run.
+/// A progress report or final report for a run.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct NewRunReport {
     /// The `lease` of the run.
     pub lease: String,
-    /// True if the run has ended, false if it goes on.
+    /// True if the run has finished, false if it is still in progress.
     pub done: bool,
-    /// The progress since the last report: numbers by name.
+    /// The progress since the last report, as a map from counter name to value.
     #[serde(default)]
     pub counts: BTreeMap<String, u64>,
-    /// Why it failed; null if it did not.
+    /// Why the run failed, or null if it has not failed.
     pub error: Option<String>,
-    /// True if another attempt may succeed.
+    /// True if a retry might succeed.
     #[serde(default)]
     pub retry: bool,
 }

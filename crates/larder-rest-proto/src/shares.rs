@@ -4,27 +4,27 @@ use crate::words;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The kind of access that a share link gives.
+/// The kind of access that a share link grants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ShareKind {
     /// Read the file, or everything in the folder.
     #[default]
     Read,
-    /// Add files to the folder, without seeing what is in it.
+    /// Upload files to the folder without seeing its contents.
     Upload,
-    /// Read everything in the folder, and add files to it.
+    /// Read everything in the folder, and upload files to it.
     Both,
 }
 
 impl ShareKind {
-    /// Returns true if people see what the link opens.
-    pub fn shows(self) -> bool {
+    /// Returns true if visitors can view the shared file or folder.
+    pub fn allows_read(self) -> bool {
         self != ShareKind::Upload
     }
 
-    /// Returns true if people can add files.
-    pub fn takes_files(self) -> bool {
+    /// Returns true if visitors can upload files.
+    pub fn allows_upload(self) -> bool {
         self != ShareKind::Read
     }
 }
@@ -32,92 +32,94 @@ impl ShareKind {
 /// A share link.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct Share {
-    /// 16 hexadecimal digits.
+    /// The share link ID: 16 hexadecimal digits.
     pub id: String,
-    /// The id of the project.
+    /// The project ID.
     pub project: String,
-    /// The present path of its target; empty for the whole project, null if the target was deleted.
+    /// The current path of the shared file or folder. Empty for the whole project, and null if the target was
+    /// deleted.
     pub path: Option<String>,
-    /// True if its target is a folder.
+    /// True if the target is a folder.
     pub is_folder: bool,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::share_kind)]
     pub kind: ShareKind,
-    /// The member who made it. It opens nothing while this user may not change files of the project.
+    /// The member who created the link. The link only works while this user has write access to the project.
     pub by: String,
-    /// When it was made.
+    /// When the link was created.
     #[schema(format = DateTime)]
     pub made: String,
-    /// When it ends; null if it lasts until it is removed.
+    /// When the link expires. If null, the link is valid until it is removed.
     #[schema(format = DateTime)]
     pub expires: Option<String>,
-    /// True if it asks for a password.
+    /// True if the link requires a password.
     pub password: bool,
-    /// How many downloads are left; null without a limit.
+    /// The number of downloads remaining, or null if unlimited.
     pub downloads: Option<u64>,
-    /// How many files people can add in all; null if they can add none.
+    /// The total number of files that visitors can upload, or null if uploads are not allowed.
     pub files: Option<u64>,
-    /// The link: a URL, or a path if the server does not know its public URL. It contains the secret, so only
-    /// its maker gets it; null for others, and for a link of an earlier release.
+    /// The link as a URL, or as a path if the server does not know its public URL. Because it contains the
+    /// secret token, it is only returned to its creator. Null for other users, and for links created by an
+    /// older release.
     pub link: Option<String>,
-    /// How often it was opened.
+    /// How many times the link has been opened.
     pub opened: u64,
-    /// When it was opened last; null if it never was.
+    /// When the link was last opened, or null if never.
     #[schema(format = DateTime)]
     pub last_opened_at: Option<String>,
 }
 
-/// A share link to make.
+/// A request to create a share link.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewShare {
-    /// The file or folder in the project; an empty text for the whole project.
+    /// The path of the file or folder to share. An empty string shares the whole project.
     pub path: String,
     #[schema(schema_with = words::share_kind_or_null)]
     pub kind: Option<ShareKind>,
-    /// When it ends.
+    /// When the link expires.
     #[schema(format = DateTime)]
     pub expires: Option<String>,
-    /// The password that it asks for: 8 to 1,024 bytes.
+    /// The password required to open the link, 8 to 1,024 bytes.
     pub password: Option<String>,
-    /// How many downloads it allows.
+    /// The maximum number of downloads.
     pub downloads: Option<u64>,
-    /// How many files people can add in all; 10,000 without it.
+    /// The total number of files that visitors can upload. Defaults to 10,000.
     pub files: Option<u64>,
-    /// True for a link to a file that is deleted when the link ends: after one download, or at `expires`,
-    /// which is in an hour without it.
+    /// If true, creates a one-time link to a file. The file is deleted after one download or at `expires`,
+    /// which defaults to one hour from now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parcel: Option<bool>,
 }
 
-/// Changes of a share link. Absent fields stay as they are.
+/// A request to update a share link. Omitted fields are left unchanged.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ShareUpdate {
     #[schema(schema_with = words::share_kind_or_null)]
     pub kind: Option<ShareKind>,
-    /// When it ends; null if it is to last until it is removed.
+    /// When the link expires. Null makes the link valid until it is removed.
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub expires: Option<Option<String>>,
-    /// The password that it asks for, 8 to 1,024 bytes; null for none.
+    /// The password required to open the link, 8 to 1,024 bytes. Null removes the password.
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub password: Option<Option<String>>,
-    /// How many more downloads it allows; null for no limit.
+    /// The number of downloads remaining. Null removes the limit.
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub downloads: Option<Option<u64>>,
-    /// How many files people can add in all.
+    /// The total number of files that visitors can upload.
     pub files: Option<u64>,
 }
 
-/// A new share link.
+/// A newly created share link.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct CreatedShare {
-    /// The entry, as in lists.
+    /// The share link as it appears in lists.
     #[serde(flatten)]
     pub share: Share,
-    /// The secret, as in the link.
+    /// The secret token, which is also part of the link.
     pub token: String,
 }

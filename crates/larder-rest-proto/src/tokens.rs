@@ -11,118 +11,118 @@ use utoipa::ToSchema;
 pub enum TokenKind {
     /// A device, which mirrors a project.
     Device,
-    /// A program that supports only a name and a password: the token is an app password.
+    /// An application that only supports a user name and password. The token serves as an app password.
     #[default]
     App,
 }
 
-/// The scope of a token. Each one includes those before it.
+/// The scope of a token. Each scope includes the preceding ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scopes {
-    /// Read.
+    /// Read-only access.
     #[default]
     Read,
     /// Read and write files.
     Write,
-    /// Everything that its user may do with a password, except making tokens and changing the password.
+    /// Everything the user can do with their password, except creating tokens and changing the password.
     Admin,
 }
 
 /// A device or an app password.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TokenEntry {
-    /// 16 hexadecimal digits.
+    /// The token ID: 16 hexadecimal digits.
     pub id: String,
     /// The name that the user chose.
     pub name: String,
-    /// The user for whom it acts.
+    /// The user that the token belongs to.
     pub user: String,
-    /// The kind of client that uses it.
+    /// The kind of client that uses the token.
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::kind)]
     pub kind: TokenKind,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::scopes)]
     pub scopes: Scopes,
-    /// The id of the only project that it opens; null for all of the user's.
+    /// The ID of the project that the token is restricted to, or null for all of the user's projects.
     pub project: Option<String>,
-    /// When it was created.
+    /// When the token was created.
     #[schema(format = DateTime)]
     pub made: String,
-    /// When it ends; null if it lasts until it is removed.
+    /// When the token expires. If null, the token is valid until it is revoked.
     #[schema(format = DateTime)]
     pub expires: Option<String>,
-    /// The last use; null if there was none.
+    /// The most recent use, or null if the token has never been used.
     pub last_used: Option<TokenUse>,
 }
 
-/// The last use of a device, an app password or a session.
+/// The most recent use of a device, app password or session.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TokenUse {
-    /// When it was, to a minute.
+    /// The time of use, accurate to a minute.
     #[schema(format = DateTime)]
     pub time: String,
-    /// The address of the client.
+    /// The client's IP address.
     #[schema(value_type = Option<String>)]
     pub address: Option<IpAddr>,
-    /// The name of the client, as it introduced itself.
+    /// The client's self-reported name.
     pub client: String,
 }
 
-/// An app password to create.
+/// A request to create an app password.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAppPassword {
-    /// 1 to 64 bytes without slashes.
+    /// A name for the app password: 1 to 64 bytes, without slashes.
     pub name: String,
-    /// What it allows.
+    /// The access that the app password grants.
     #[schema(schema_with = words::scopes)]
     pub scopes: Scopes,
-    /// The id or the name of the only project that it opens.
+    /// The ID or name of a project to restrict the app password to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// When it ends.
+    /// When the app password expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub expires: Option<String>,
 }
 
-/// A new app password.
+/// A newly created app password.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct CreatedAppPassword {
-    /// The entry, as in lists.
+    /// The app password as it appears in lists.
     #[serde(flatten)]
     pub entry: TokenEntry,
-    /// The password. No other answer contains it.
+    /// The password. It is only returned in this response.
     pub token: String,
 }
 
-/// A new name.
+/// A request to rename a device or app password.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenChange {
-    /// 1 to 64 bytes without slashes.
+    /// The new name: 1 to 64 bytes, without slashes.
     pub name: String,
 }
 
-/// A device to register.
+/// A request to register a device.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewDevice {
-    /// 1 to 64 bytes without slashes.
+    /// The device name: 1 to 64 bytes, without slashes.
     pub name: String,
 }
 
-/// A new device.
+/// A newly registered device.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct RegisteredDevice {
-    /// 16 hexadecimal digits.
+    /// The device ID: 16 hexadecimal digits.
     pub id: String,
-    /// The name.
+    /// The device name.
     pub name: String,
-    /// The user for whom it acts.
+    /// The user that the device belongs to.
     pub user: String,
-    /// The token with which it logs in. No other answer contains it.
+    /// The token that the device authenticates with. It is only returned in this response.
     pub token: String,
 }

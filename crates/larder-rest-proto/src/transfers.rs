@@ -1,59 +1,65 @@
-//! Transfers of files from a server: requests for them, their state, and changes of it.
+//! Types for requesting, monitoring and controlling file transfers from a server.
 
 use crate::FileProgress;
 use crate::words;
+use larder_core::ErrorCode;
 use larder_policy::TransferState;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
-/// The words for [`TransferState`].
-pub const STATES: [&str; 6] = ["in_progress", "pending", "paused", "failed", "cancelled", "completed"];
+/// The JSON values of [`TransferState`].
+pub const TRANSFER_STATES: [&str; 6] =
+    ["in_progress", "pending", "paused", "failed", "cancelled", "completed"];
 
-/// The words for [`TransferAction`].
+/// The JSON values of [`TransferAction`].
 const ACTIONS: [&str; 5] = ["pause", "resume", "cancel", "progress", "fail"];
 
-/// The words for [`RequestMode`].
+/// The JSON values of [`RequestMode`].
 const MODES: [&str; 2] = ["full", "delta"];
 
-/// The words for [`TransferProtocol`].
+/// The JSON values of [`TransferProtocol`].
 const PROTOCOLS: [&str; 2] = ["http", "relay"];
 
-/// A transfer.
+/// A file transfer.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TransferEntry {
-    /// 32 hexadecimal digits.
+    /// The transfer ID: 32 hexadecimal digits.
     pub id: String,
     /// The path that the file had in the project.
     pub path: String,
-    /// The user who requested it.
+    /// The user who requested the transfer.
     pub user: String,
-    /// The device that receives the file, if it is known.
+    /// The receiving device, if known.
     pub device_id: Option<String>,
-    /// The state.
+    /// The status of the transfer.
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = state)]
     pub status: TransferState,
-    /// The part of the file that the receiver has, in bytes.
+    /// How many bytes of the file the receiver has.
     pub bytes_transferred: u64,
     pub total_bytes: u64,
-    /// From 0 to 100, which means all.
+    /// Progress from 0 to 100, where 100 means complete.
     pub percent_complete: u64,
-    /// Megabits a second, over the last ten seconds.
+    /// The speed over the last ten seconds, in megabits per second.
     pub speed_mbps: f64,
-    /// The device that sends the file; null for the server, and while no device can be reached.
+    /// The device that sends the file. Null if the server sends it, or while no device is reachable.
     pub source_device: Option<String>,
-    /// Why it failed.
+    /// Why the transfer failed.
     pub error_message: Option<String>,
-    /// 1 to 10, the most urgent; null if the request has none.
+    /// Why the transfer failed or was canceled, in machine-readable form. See `ErrorCode`.
+    #[serde(default, deserialize_with = "ErrorCode::deserialize_known")]
+    #[schema(value_type = Option<String>)]
+    pub error_code: Option<ErrorCode>,
+    /// The priority from 1 to 10, where 10 is the most urgent. Null if the request did not specify one.
     pub priority: Option<u8>,
-    /// When it was requested.
+    /// When the transfer was requested.
     #[schema(format = DateTime)]
     pub requested_at: String,
-    /// When the first bytes moved.
+    /// When the first bytes were transferred.
     #[schema(format = DateTime)]
     pub started_at: Option<String>,
-    /// When it was completed, failed or was cancelled.
+    /// When the transfer completed, failed or was canceled.
     #[schema(format = DateTime)]
     pub completed_at: Option<String>,
     #[serde(flatten)]
@@ -61,54 +67,54 @@ pub struct TransferEntry {
 }
 
 fn state() -> ObjectBuilder {
-    words::one_of(&STATES)
+    words::one_of(&TRANSFER_STATES)
 }
 
-/// The action on a transfer.
+/// An action to apply to a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TransferAction {
-    /// Stop it until it is resumed.
+    /// Pause the transfer.
     Pause,
-    /// Let it go on.
+    /// Resume a paused transfer.
     Resume,
-    /// End it.
+    /// Cancel the transfer.
     Cancel,
-    /// Report how far it is.
+    /// Report progress.
     Progress,
-    /// End it because the receiver gives up.
+    /// Mark the transfer as failed because the receiver is giving up.
     Fail,
 }
 
-/// A change of a transfer, with an `action` or a new `status`. All other fields belong to `progress`, and
-/// `error_message` also to `fail`.
+/// A request to update a transfer, by giving either an `action` or a new `status`. The other fields apply to
+/// the `progress` action, and `error_message` also applies to `fail`.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct TransferChange {
-    /// The action.
+    /// The action to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = action_or_null)]
     pub action: Option<TransferAction>,
-    /// The state that the transfer should have, in place of an action. With `completed`, the receiver has all
-    /// bytes.
+    /// The desired status, as an alternative to `action`. `completed` means that the receiver has all bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = status_or_null)]
     pub status: Option<TransferState>,
-    /// How much of the file the receiver has, in bytes. With all of them, the transfer is completed.
+    /// How many bytes of the file the receiver has. Reporting the full size completes the transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_transferred: Option<u64>,
-    /// The BLAKE3 or SHA-256 hash of what was received. It counts only with all bytes. If it is wrong,
-    /// another source sends the file again, and if there is none, the transfer fails. The status is 503 while
-    /// the server is still computing the hash of the file: send the report again.
+    /// The BLAKE3 or SHA-256 hash of the received content. It is only checked once all bytes have been
+    /// received. On a mismatch, another source sends the file again, or the transfer fails if there is no
+    /// other source. Status 503 means that the server is still computing the file's hash; retry the report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_hash: Option<String>,
-    /// For `progress`, why the present source cannot send the right content. Another one does, or the
-    /// transfer fails. For `fail`, why the receiver gives up, such as a full disk.
+    /// With `progress`, the reason why the current source cannot deliver the correct content. Another source
+    /// then takes over, or the transfer fails. With `fail`, the reason why the receiver is giving up, such as
+    /// a full disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_message: Option<String>,
 }
 
 impl TransferChange {
-    /// Returns a change without a report.
+    /// Creates an update that contains only an action.
     pub fn new(action: TransferAction) -> Self {
         Self { action: Some(action), ..Self::default() }
     }
@@ -119,66 +125,67 @@ fn action_or_null() -> ObjectBuilder {
 }
 
 fn status_or_null() -> ObjectBuilder {
-    words::one_of_or_null(&STATES)
+    words::one_of_or_null(&TRANSFER_STATES)
 }
 
 /// How a device receives a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RequestMode {
-    /// As a whole.
+    /// Download the whole file.
     Full,
-    /// By the chunks that it lacks.
+    /// Download only the chunks that the device is missing.
     Delta,
 }
 
-/// The way from the source of a file to its receiver.
+/// How the content travels from the source to the receiver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TransferProtocol {
-    /// From the server, or from a device in the same network.
+    /// Directly from the server, or from a device on the same network.
     #[default]
     Http,
-    /// From a device through the server.
+    /// From a device, relayed through the server.
     Relay,
 }
 
-/// A file to request.
+/// A request to download a file.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct NewDownload {
     /// The path of the file in the project.
     pub file_path: String,
-    /// The BLAKE3 or SHA-256 hash that the file must have, in 64 hexadecimal digits. If the server does not
-    /// know that of the file yet, it compares them at the end of the transfer.
+    /// The expected BLAKE3 or SHA-256 hash of the file, as 64 hexadecimal digits. If the server does not know
+    /// the file's hash yet, it checks the hash when the transfer finishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_hash: Option<String>,
-    /// `full`, as without it, or `delta` for a device that receives only the chunks that it lacks.
+    /// `full` (the default), or `delta` if the device downloads only the chunks that it is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = mode_or_null)]
     pub request_mode: Option<RequestMode>,
-    /// The device that receives the file: its name or its id. Without it, the one that sends the request.
+    /// The name or ID of the receiving device. Defaults to the device making the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device_id: Option<String>,
-    /// 1 to 10, the most urgent. Programs that send files see it in the list of transfers.
+    /// The priority from 1 to 10, where 10 is the most urgent. Applications that send files can see it in the
+    /// transfer list.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 10)]
     pub priority: Option<u8>,
-    /// After how many milliseconds the transfer fails, even if it moves. With 0 or null, it fails only after
-    /// 7 days without progress.
+    /// A timeout in milliseconds, after which the transfer fails even if it is making progress. If 0 or null,
+    /// the transfer only fails after 7 days without progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
 }
 
-/// A file that was requested.
+/// The response to a download request.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct RequestedDownload {
-    /// Always true: a refusal is a problem.
+    /// Always true. A rejected request returns a problem details response instead.
     pub success: bool,
-    /// The id of the transfer.
+    /// The transfer ID.
     #[serde(default)]
     #[schema(required = true)]
     pub id: String,
-    /// The same, for earlier clients.
+    /// Same as `id`, for older clients.
     pub download_id: String,
     pub file: RequestedFile,
     pub transfer_info: TransferInfo,
@@ -191,28 +198,28 @@ pub struct RequestedFile {
     pub path: String,
     /// The size in bytes.
     pub size: u64,
-    /// The BLAKE3 hash; null if neither the server nor the request has it. The server may not know it for a
-    /// file that was just written.
+    /// The BLAKE3 hash. Null if the server does not know it and the request did not provide it. The server
+    /// may not know the hash of a file that was just written.
     pub hash: Option<String>,
-    /// The media type that the name stands for.
+    /// The media type, derived from the file name.
     pub mime_type: String,
 }
 
-/// How a file is received.
+/// How to download a requested file.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct TransferInfo {
-    /// `http` from the server, or from a device in the same network. `relay` from a device through the
-    /// server.
+    /// `http` if the file comes from the server or from a device on the same network. `relay` if it comes
+    /// from a device through the server.
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = protocol)]
     pub protocol: TransferProtocol,
-    /// The device that has the file; null for the server, and while no device can be reached.
+    /// The device that hosts the file. Null if the server has the file, or while no device is reachable.
     pub source_device_id: Option<String>,
-    /// When the transfer fails, unless something arrives before.
+    /// When the transfer will fail unless it makes progress first.
     #[schema(format = DateTime)]
     pub expires_at: String,
-    /// Where the content is, below the address of the server: for `full` a file that is read with ranges, for
-    /// `delta` the call of the device protocol that returns chunks.
+    /// The location of the content, relative to the server URL. For `full`, this is a file that supports
+    /// range requests. For `delta`, it is the device protocol endpoint that returns chunks.
     pub url: String,
 }
 
@@ -230,7 +237,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn actions_are_those_that_values_become() {
+    fn action_names_match_their_json_values() {
         let actions = [
             TransferAction::Pause,
             TransferAction::Resume,
@@ -242,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_has_only_the_fields_that_are_set() {
+    fn change_serializes_only_the_fields_that_are_set() {
         let report =
             TransferChange { bytes_transferred: Some(7), ..TransferChange::new(TransferAction::Progress) };
         assert_eq!(json!(report), json!({ "action": "progress", "bytes_transferred": 7 }));
@@ -250,7 +257,15 @@ mod tests {
     }
 
     #[test]
-    fn modes_are_those_that_values_become() {
+    fn failed_transfer_without_a_code_gets_the_generic_code() {
+        let stored =
+            json!({ "state": "failed", "total_bytes": 9, "done_bytes": 0, "sources": [], "reason": "x" });
+        let file: larder_policy::FileTransfer = serde_json::from_value(stored).expect("the record is valid");
+        assert_eq!(file.error_code(), Some(ErrorCode::TransferFailed));
+    }
+
+    #[test]
+    fn mode_names_match_their_json_values() {
         assert_eq!(json!([RequestMode::Full, RequestMode::Delta]), json!(MODES));
         assert_eq!(json!([TransferProtocol::Http, TransferProtocol::Relay]), json!(PROTOCOLS));
     }

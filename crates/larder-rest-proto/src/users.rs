@@ -1,4 +1,4 @@
-//! Users, and the events of the audit log.
+//! Users and audit log events.
 
 use crate::RunResult;
 use crate::words;
@@ -8,13 +8,13 @@ use std::net::IpAddr;
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
-/// The role of a user on the whole server.
+/// A user's server-wide role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ServerRole {
     /// Manages users, projects and settings.
     Admin,
-    /// Uses the projects that have this user as a member.
+    /// Can use the projects that they are a member of.
     #[default]
     User,
 }
@@ -28,14 +28,14 @@ pub enum AccountState {
     Active,
     /// An admin has disabled the account.
     Disabled,
-    /// The account is being removed. Its name becomes free when all of its data is removed.
+    /// The account is being deleted. Its name becomes available again once all of its data has been removed.
     Leaving,
 }
 
 /// A user of the server.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct User {
-    /// The name, which never changes.
+    /// The user name, which never changes.
     pub name: String,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::server_role)]
@@ -43,138 +43,142 @@ pub struct User {
     #[serde(default, deserialize_with = "words::known_role")]
     #[schema(schema_with = words::role_or_null)]
     pub role: Option<Role>,
-    /// The e-mail address.
+    /// The email address.
     pub email: Option<String>,
-    /// The most bytes in the projects that the user pays for; null without a limit.
+    /// The maximum total size in bytes of the projects that count against this user's quota, or null if
+    /// unlimited.
     pub quota: Option<u64>,
-    /// The bytes in these projects.
+    /// The total size of those projects in bytes.
     pub used: u64,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::state)]
     pub state: AccountState,
     /// The number of devices and app passwords.
     pub tokens: u64,
-    /// True if the user needs a code of an authenticator app to log in.
+    /// True if the user needs a code from an authenticator app to log in.
     pub totp: bool,
     /// The number of passkeys.
     pub passkeys: usize,
-    /// The version, for `if_version`. Lists and answers to a creation lack it.
+    /// The version to pass as `if_version`. Omitted from lists and from the response to a create request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
 }
 
-/// A user to add.
+/// A request to create a user.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
-    /// Letters, digits and `. _ - @`, at most 64 bytes.
+    /// The user name: letters, digits and `. _ - @`, at most 64 bytes.
     pub name: String,
-    /// 8 to 1,024 bytes. Without it, the server generates one and returns it.
+    /// The password, 8 to 1,024 bytes. If omitted, the server generates a password and returns it.
     pub password: Option<String>,
     #[schema(schema_with = words::server_role_or_null)]
     pub server_role: Option<ServerRole>,
     #[schema(schema_with = words::role_or_null)]
     pub role: Option<Role>,
-    /// The e-mail address.
+    /// The email address.
     pub email: Option<String>,
-    /// The most bytes in the projects that the user pays for.
+    /// The maximum total size in bytes of the projects that count against this user's quota.
     pub quota: Option<u64>,
 }
 
-/// A user who was added.
+/// A newly created user.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct AddedUser {
     /// The user.
     #[serde(flatten)]
     pub user: User,
-    /// The password, if the server generated it. No other answer contains it.
+    /// The password, if the server generated it. It is only returned in this response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
 }
 
-/// Changes of a user. Absent fields stay as they are.
+/// A request to update a user. Omitted fields are left unchanged.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserChange {
     #[schema(schema_with = words::server_role_or_null)]
     pub server_role: Option<ServerRole>,
-    /// The e-mail address; null removes it.
+    /// The email address. Null removes it.
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub email: Option<Option<String>>,
-    /// The most bytes in the projects that the user pays for; null removes the limit.
+    /// The maximum total size in bytes of the projects that count against this user's quota. Null removes the
+    /// limit.
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub quota: Option<Option<u64>>,
-    /// True if the user cannot log in.
+    /// If true, the user cannot log in.
     pub disabled: Option<bool>,
-    /// A new password.
+    /// The new password.
     pub password: Option<String>,
-    /// True to remove all devices, app passwords and passkeys, and the links to accounts at a provider.
+    /// If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their identity
+    /// provider accounts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_tokens: bool,
-    /// True to let the user log in without an authenticator app that was lost.
+    /// If true, removes the user's authenticator app, so that they can log in after losing it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_totp: bool,
-    /// True to remove the passkeys of the user, whose password then needs none.
+    /// If true, removes the user's passkeys, so that password logins no longer require one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_passkeys: bool,
-    /// Refuse the change if the user has another version.
+    /// If set, the update is rejected unless the user is at this version.
     pub if_version: Option<u64>,
 }
 
-/// The result of a change of the password.
+/// The result of a password change.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct ChangedPassword {
-    /// How many devices and app passwords can still log in.
+    /// The number of devices and app passwords that remain valid.
     pub devices: usize,
 }
 
-/// An event of the audit log.
+/// An audit log event.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Event {
-    /// When it happened.
+    /// When the event occurred.
     #[schema(format = DateTime)]
     pub time: String,
-    /// The id of the request, which its answer has in the header `X-Request-Id`.
+    /// The request ID, as returned in the `X-Request-Id` response header.
     pub request_id: Option<String>,
-    /// The user who did it, `(operator)` for a command on the server's machine, `(server)` for the server
-    /// itself, or `(stranger)` for a client that is not logged in.
+    /// The user who performed the action. Special values are `(operator)` for a command on the server's
+    /// machine, `(server)` for the server itself, and `(stranger)` for an unauthenticated client.
     pub actor: String,
-    /// The id of the device, the app password or the session with which the user was logged in; null for the
-    /// password.
+    /// The ID of the device, app password or session that the user authenticated with. Null if they used
+    /// their password.
     pub token_id: Option<String>,
-    /// The address of the client; null for a command on the server's machine.
+    /// The client's IP address. Null for a command on the server's machine.
     #[schema(value_type = Option<String>)]
     pub address: Option<IpAddr>,
-    /// The name of the client, as it introduced itself.
+    /// The client's self-reported name.
     pub client: Option<String>,
-    /// The name of the event, such as `token-made`.
+    /// The event name, such as `token-made`.
     pub event: String,
     #[serde(default)]
     #[schema(schema_with = outcome, required)]
     pub outcome: String,
-    /// Why a log-in has failed, such as `wrong-password`. A scheduled run that has failed has it in `result`.
+    /// Why a login failed, such as `wrong-password`. For a failed scheduled run, see `result` instead.
     pub reason: Option<String>,
-    /// The id of the project that it is about.
+    /// The ID of the affected project.
     pub project: Option<String>,
-    /// The user, or the id of the device, app password or project, that it is about.
+    /// The affected user, or the ID of the affected device, app password or project.
     pub object: String,
-    /// The names of the settings that were changed, such as `quota`; empty for other events.
+    /// The names of the changed settings, such as `quota`. Empty for other kinds of event.
     pub settings: Vec<String>,
-    /// When the change becomes permanent. Until then, it can be undone. Null for changes that delete no
+    /// When the change becomes permanent. It can be undone until then. Null for changes that do not delete
     /// files.
     #[schema(format = DateTime)]
     pub purged_at: Option<String>,
-    /// The result of a scheduled run; null for other events.
+    /// The result of a scheduled run. Null for other kinds of event.
     pub result: Option<RunResult>,
-    /// How many earlier events of this kind by the same user this one stands for, too. After 200 events in an
-    /// hour, those of users who are not admins have no entries of their own.
+    /// The number of earlier events of the same kind and by the same user that this entry also represents.
+    /// Once a non-admin user has caused 200 events in an hour, further events no longer get individual
+    /// entries.
     #[serde(default)]
     pub others: u64,
 }
 
-/// The words for what became of an event.
+/// The possible values of an event's `outcome`.
 pub const OUTCOMES: [&str; 2] = ["success", "failure"];
 
 fn outcome() -> ObjectBuilder {

@@ -1,5 +1,5 @@
-//! The fixed words in JSON values, as the document of the API lists them. Devices also read answers with
-//! words that a later release has added.
+//! OpenAPI schemas and serde helpers for the string enums of the API. The helpers let devices parse responses
+//! that contain values added by a newer release.
 
 use larder_core::Role;
 use serde::de::DeserializeOwned;
@@ -7,106 +7,108 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 
-/// Reads a word of an answer. One that this release does not know counts as the default.
-pub fn known<'de, D, T>(from: D) -> Result<T, D::Error>
+/// Deserializes an enum value in a response, falling back to the default if this release does not know the
+/// value.
+pub fn known<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: DeserializeOwned + Default,
 {
-    Ok(serde_json::from_value(Value::deserialize(from)?).unwrap_or_default())
+    Ok(serde_json::from_value(Value::deserialize(deserializer)?).unwrap_or_default())
 }
 
-/// Does the same for the role of a member. An unknown one counts as that of a viewer.
-pub fn known_role<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Role>, D::Error> {
-    let role: Option<Value> = Option::deserialize(from)?;
-    Ok(role.map(|word| serde_json::from_value(word).unwrap_or(Role::Viewer)))
+/// Deserializes an optional member role, treating an unknown role as viewer.
+pub fn known_role<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Role>, D::Error> {
+    let role: Option<Value> = Option::deserialize(deserializer)?;
+    Ok(role.map(|value| serde_json::from_value(value).unwrap_or(Role::Viewer)))
 }
 
-/// Reads a nullable field of an update: `Some(None)` for `null`. With `default`, an absent field is `None`.
+/// Deserializes a nullable field of an update, mapping `null` to `Some(None)`. Combine it with
+/// `#[serde(default)]` so that an omitted field becomes `None`.
 pub fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     field: D,
 ) -> Result<Option<Option<T>>, D::Error> {
     Option::deserialize(field).map(Some)
 }
 
-/// Returns the word that stands for `value` in JSON.
-pub fn word(value: impl Serialize) -> String {
+/// Returns the string that represents `value` in JSON.
+pub fn json_name(value: impl Serialize) -> String {
     serde_json::json!(value).as_str().unwrap_or_default().to_owned()
 }
 
-/// Roles in a project.
+/// The schema of a project role.
 pub fn role() -> ObjectBuilder {
     one_of(&["owner", "editor", "viewer"])
 }
 
-/// Roles in a project, or `null` for none.
+/// The schema of a project role, or `null` for none.
 pub fn role_or_null() -> ObjectBuilder {
     one_of_or_null(&["owner", "editor", "viewer"])
 }
 
-/// Roles on the server.
+/// The schema of a server role.
 pub fn server_role() -> ObjectBuilder {
     one_of(&["admin", "user"])
 }
 
-/// Roles on the server, or `null` for none.
+/// The schema of a server role, or `null` for none.
 pub fn server_role_or_null() -> ObjectBuilder {
     one_of_or_null(&["admin", "user"])
 }
 
-/// States of an account.
+/// The schema of an account state.
 pub fn state() -> ObjectBuilder {
     one_of(&["active", "disabled", "leaving"])
 }
 
-/// Scopes of tokens. Each one includes those before it.
+/// The schema of a token scope. Each scope includes the preceding ones.
 pub fn scopes() -> ObjectBuilder {
     one_of(&["read", "write", "admin"])
 }
 
-/// Kinds of tokens.
+/// The schema of a token kind.
 pub fn kind() -> ObjectBuilder {
     one_of(&["device", "app"])
 }
 
-/// Kinds of share links: for reading, for adding files to a folder, or for both.
+/// The schema of a share link kind: read, upload, or both.
 pub fn share_kind() -> ObjectBuilder {
     one_of(&["read", "upload", "both"])
 }
 
-/// Kinds of share links, or `null` for reading.
+/// The schema of a share link kind, or `null` for read.
 pub fn share_kind_or_null() -> ObjectBuilder {
     one_of_or_null(&["read", "upload", "both"])
 }
 
-/// How often a schedule runs.
+/// The schema of a schedule's frequency.
 pub fn schedule_type() -> ObjectBuilder {
     one_of(&["daily", "weekly", "monthly", "on_change"])
 }
 
-/// Rules for months that are too short for the day of a schedule, or `null` for the last day.
+/// The schema of the rule for months that are too short for a schedule's day, or `null` for the last day.
 pub fn short_month_or_null() -> ObjectBuilder {
     one_of_or_null(&["last_day", "skip"])
 }
 
-/// Tasks of the server, or `null` for a schedule of a device.
+/// The schema of a server task, or `null` for a device schedule.
 pub fn server_task_or_null() -> ObjectBuilder {
     one_of_or_null(&["scrub", "garbage_collection", "audit_report", "restore_drill"])
 }
 
-/// Resolutions of conflicts, or `null` for the default of the device.
+/// The schema of a conflict resolution, or `null` for the device's default.
 pub fn resolution_or_null() -> ObjectBuilder {
     one_of_or_null(&["keep_both", "keep_newest", "keep_local", "keep_server"])
 }
 
-/// One of these words.
-pub fn one_of(words: &[&str]) -> ObjectBuilder {
-    ObjectBuilder::new().schema_type(Type::String).enum_values(Some(words.to_vec()))
+/// Returns the schema of a string enum with the given values.
+pub fn one_of(names: &[&str]) -> ObjectBuilder {
+    ObjectBuilder::new().schema_type(Type::String).enum_values(Some(names.to_vec()))
 }
 
-/// One of these words, or `null`.
-pub fn one_of_or_null(words: &[&str]) -> ObjectBuilder {
-    let values = words.iter().map(|word| Some(*word)).chain([None]);
+/// Returns the schema of a nullable string enum with the given values.
+pub fn one_of_or_null(names: &[&str]) -> ObjectBuilder {
+    let values = names.iter().map(|name| Some(*name)).chain([None]);
     let kinds = SchemaType::from_iter([Type::String, Type::Null]);
     ObjectBuilder::new().schema_type(kinds).enum_values(Some(values))
 }
@@ -120,14 +122,14 @@ mod tests {
     use larder_policy::schedule::ShortMonth;
     use serde_json::json;
 
-    /// Checks that the words of `schema` are those that `values` become.
+    /// Checks that `schema` lists exactly the JSON forms of `values`.
     fn check(schema: ObjectBuilder, values: &[impl Serialize]) {
-        let schema = serde_json::to_value(schema.build()).expect("the schema becomes JSON");
+        let schema = serde_json::to_value(schema.build()).expect("the schema serializes to JSON");
         assert_eq!(schema["enum"], json!(values));
     }
 
     #[test]
-    fn words_are_those_that_values_become() {
+    fn schemas_match_the_serialized_values() {
         let roles = [Role::Owner, Role::Editor, Role::Viewer];
         check(role(), &roles);
         let [owner, editor, viewer] = roles.map(Some);

@@ -1,5 +1,5 @@
-//! Authenticated encryption of values that pass through other hands, such as cursors that clients only send
-//! back. A value is valid only in the context for which it was sealed.
+//! Authenticated encryption of values that are handed to untrusted parties, such as cursors that clients echo
+//! back. A value can only be decrypted in the context it was encrypted for.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,67 +9,67 @@ const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
-/// Seals and opens bytes with XChaCha20-Poly1305. The text is the nonce, the encrypted bytes and the tag, in
-/// base64url.
+/// Encrypts and decrypts values with XChaCha20-Poly1305. The text form is the nonce, ciphertext and tag,
+/// encoded as base64url.
 ///
-/// The nonce is a keyed hash of the context and the bytes, so it repeats only for equal ones, and needs no
-/// randomness.
-pub struct Sealer {
+/// The nonce is a keyed hash of the context and the plaintext. It therefore needs no randomness, and repeats
+/// only for identical inputs.
+pub struct DeterministicCipher {
     cipher: XChaCha20Poly1305,
     nonce_key: [u8; KEY_BYTES],
 }
 
-impl Sealer {
-    /// The number of bytes that [`Sealer::seal_bytes`] adds: the nonce and the tag.
-    pub const ADDED_BYTES: usize = NONCE_BYTES + TAG_BYTES;
+impl DeterministicCipher {
+    /// The number of bytes that [`DeterministicCipher::encrypt_bytes`] adds: the nonce and the tag.
+    pub const OVERHEAD_BYTES: usize = NONCE_BYTES + TAG_BYTES;
 
-    /// Creates a sealer with a secret key.
+    /// Creates a cipher with a secret key.
     pub fn new(key: &[u8; KEY_BYTES]) -> Self {
-        let derive = |what: &str| blake3::derive_key(what, key);
+        let derive = |context: &str| blake3::derive_key(context, key);
         Self {
             cipher: XChaCha20Poly1305::new(&derive("larder 2026 sealed values").into()),
             nonce_key: derive("larder 2026 nonces of sealed values"),
         }
     }
 
-    /// Seals `plain` for `context`, such as the user and the request.
-    pub fn seal(&self, context: &str, plain: &[u8]) -> String {
-        URL_SAFE_NO_PAD.encode(self.seal_bytes(context, plain))
+    /// Encrypts `plaintext` and binds it to `context`, which might identify the user and the request.
+    pub fn encrypt(&self, context: &str, plaintext: &[u8]) -> String {
+        URL_SAFE_NO_PAD.encode(self.encrypt_bytes(context, plaintext))
     }
 
-    /// Returns the same as [`Sealer::seal`], as bytes instead of text.
-    pub fn seal_bytes(&self, context: &str, plain: &[u8]) -> Vec<u8> {
+    /// Like [`DeterministicCipher::encrypt`], but returns raw bytes instead of base64url.
+    pub fn encrypt_bytes(&self, context: &str, plaintext: &[u8]) -> Vec<u8> {
         let mut hasher = blake3::Hasher::new_keyed(&self.nonce_key);
-        // The length says where the context ends.
+        // The length prefix keeps the boundary between context and plaintext unambiguous.
         hasher.update(&(context.len() as u64).to_le_bytes());
         hasher.update(context.as_bytes());
-        hasher.update(plain);
+        hasher.update(plaintext);
         let hash = hasher.finalize();
         let nonce: &[u8; NONCE_BYTES] = hash.as_bytes().first_chunk().expect("a hash is longer than a nonce");
-        let mut sealed = Vec::with_capacity(plain.len() + Self::ADDED_BYTES);
-        sealed.extend_from_slice(nonce);
-        sealed.extend_from_slice(plain);
-        let body = &mut sealed[NONCE_BYTES..];
+        let mut ciphertext = Vec::with_capacity(plaintext.len() + Self::OVERHEAD_BYTES);
+        ciphertext.extend_from_slice(nonce);
+        ciphertext.extend_from_slice(plaintext);
+        let body = &mut ciphertext[NONCE_BYTES..];
         let tag = self.cipher.encrypt_inout_detached(nonce.into(), context.as_bytes(), body.into());
-        sealed.extend_from_slice(&tag.expect("such values are far below 256 GiB"));
-        sealed
+        ciphertext.extend_from_slice(&tag.expect("values are far smaller than 256 GiB"));
+        ciphertext
     }
 
-    /// Returns the bytes that were sealed for `context`, or `None` if `text` is anything else.
-    pub fn open(&self, context: &str, text: &str) -> Option<Vec<u8>> {
-        self.open_bytes(context, URL_SAFE_NO_PAD.decode(text).ok()?)
+    /// Decrypts `text`. Returns `None` if it is malformed or fails authentication for `context`.
+    pub fn decrypt(&self, context: &str, text: &str) -> Option<Vec<u8>> {
+        self.decrypt_bytes(context, URL_SAFE_NO_PAD.decode(text).ok()?)
     }
 
-    /// Does the same as [`Sealer::open`] for the result of [`Sealer::seal_bytes`].
-    pub fn open_bytes(&self, context: &str, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
-        let (nonce, rest) = sealed.split_first_chunk_mut::<NONCE_BYTES>()?;
+    /// Like [`DeterministicCipher::decrypt`], but takes the output of [`DeterministicCipher::encrypt_bytes`].
+    pub fn decrypt_bytes(&self, context: &str, mut ciphertext: Vec<u8>) -> Option<Vec<u8>> {
+        let (nonce, rest) = ciphertext.split_first_chunk_mut::<NONCE_BYTES>()?;
         let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>()?;
         self.cipher
             .decrypt_inout_detached((&*nonce).into(), context.as_bytes(), body.into(), (&*tag).into())
             .ok()?;
-        sealed.truncate(sealed.len() - TAG_BYTES);
-        sealed.drain(..NONCE_BYTES);
-        Some(sealed)
+        ciphertext.truncate(ciphertext.len() - TAG_BYTES);
+        ciphertext.drain(..NONCE_BYTES);
+        Some(ciphertext)
     }
 }
 
@@ -79,34 +79,34 @@ mod tests {
     use larder_testkit::fuzz_text;
 
     #[test]
-    fn sealed_bytes_are_valid_for_their_context_only() {
-        let sealer = Sealer::new(&[1; KEY_BYTES]);
-        for plain in [&b""[..], b"x", &[7; 600]] {
-            let text = sealer.seal("ann users", plain);
-            assert_eq!(sealer.open("ann users", &text).as_deref(), Some(plain));
-            assert_eq!(sealer.seal("ann users", plain), text, "the same position has the same text");
+    fn decrypts_only_with_the_same_key_and_context() {
+        let cipher = DeterministicCipher::new(&[1; KEY_BYTES]);
+        for plaintext in [&b""[..], b"x", &[7; 600]] {
+            let text = cipher.encrypt("ann users", plaintext);
+            assert_eq!(cipher.decrypt("ann users", &text).as_deref(), Some(plaintext));
+            assert_eq!(cipher.encrypt("ann users", plaintext), text, "encryption is deterministic");
             for (other, context) in
-                [(&sealer, "ben users"), (&sealer, ""), (&Sealer::new(&[2; 32]), "ann users")]
+                [(&cipher, "ben users"), (&cipher, ""), (&DeterministicCipher::new(&[2; 32]), "ann users")]
             {
-                assert_eq!(other.open(context, &text), None, "{context}");
+                assert_eq!(other.decrypt(context, &text), None, "{context}");
             }
             for at in 0..text.len() {
                 let mut changed = text.clone().into_bytes();
                 changed[at] = if changed[at] == b'A' { b'Q' } else { b'A' };
                 let changed = String::from_utf8(changed).expect("the cursor is UTF-8");
-                assert_eq!(sealer.open("ann users", &changed), None, "{at}");
+                assert_eq!(cipher.decrypt("ann users", &changed), None, "{at}");
             }
         }
-        for strange in ["", "A", "!", &"A".repeat(53), &"A".repeat(54)] {
-            assert_eq!(sealer.open("", strange), None, "{strange}");
+        for malformed in ["", "A", "!", &"A".repeat(53), &"A".repeat(54)] {
+            assert_eq!(cipher.decrypt("", malformed), None, "{malformed}");
         }
     }
 
     #[test]
-    fn no_text_panics_or_opens_as_other_bytes() {
-        let sealer = Sealer::new(&[1; KEY_BYTES]);
-        fuzz_text(&[&sealer.seal("ann users", &[7; 60])], |text| {
-            assert!(sealer.open("ann users", text).is_none_or(|plain| plain == [7; 60]));
+    fn fuzzed_input_never_panics_or_decrypts_to_other_bytes() {
+        let cipher = DeterministicCipher::new(&[1; KEY_BYTES]);
+        fuzz_text(&[&cipher.encrypt("ann users", &[7; 60])], |text| {
+            assert!(cipher.decrypt("ann users", text).is_none_or(|plaintext| plaintext == [7; 60]));
         });
     }
 }

@@ -1,7 +1,7 @@
-//! Bytes as text: in hexadecimal digits, in names, and in URLs.
+//! Text encodings (hex, file names, percent-encoding) and authenticated encryption.
 
+pub(crate) mod cipher;
 pub mod hex;
 pub mod name_text;
+pub(crate) mod part_cipher;
 pub mod percent;
-pub(crate) mod piece_cipher;
-pub(crate) mod sealer;

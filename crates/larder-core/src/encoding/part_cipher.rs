@@ -1,8 +1,9 @@
-//! Seals large amounts in pieces: 24 random bytes, the piece under AES-256-GCM, and its tag. The random bytes
-//! give each piece a key of its own, so no nonce can repeat under a key.
+//! Encrypts bulk data part by part. An encrypted part consists of a random 24-byte salt, the AES-256-GCM
+//! ciphertext and the tag. Each part is encrypted with its own key, derived from the salt, so a nonce is
+//! never reused with the same key.
 //!
-//! [`crate::Sealer`] would take more time than all else that a room or a copy does with a piece.
-//! See `docs/design/room-keys.md`.
+//! [`crate::DeterministicCipher`] is too slow for this purpose: encrypting a part with it would take longer
+//! than everything else that a room or a backup does with that part. See `docs/design/room-keys.md`.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
@@ -10,31 +11,32 @@ const SALT_BYTES: usize = 24;
 /// The length of the tag. Source: RFC 5116 § 5.2.
 const TAG_BYTES: usize = 16;
 
-/// A secret key for pieces.
-pub struct PieceCipher(pub [u8; 32]);
+/// A secret key for encrypting parts.
+pub struct PartCipher(pub [u8; 32]);
 
-impl PieceCipher {
-    /// The number of random bytes before a piece.
+impl PartCipher {
+    /// The length of the random salt that precedes the ciphertext.
     pub const SALT_BYTES: usize = SALT_BYTES;
-    /// The number of bytes that a seal adds to a piece.
-    pub const ADDED_BYTES: usize = SALT_BYTES + TAG_BYTES;
+    /// The number of bytes that encryption adds to a part.
+    pub const OVERHEAD_BYTES: usize = SALT_BYTES + TAG_BYTES;
 
-    /// Seals a piece for `context`. `buffer` has [`PieceCipher::SALT_BYTES`] bytes that never repeat, the
-    /// piece, and room for a tag.
+    /// Encrypts a part in place and binds it to `context`. `buffer` must contain a unique salt of
+    /// [`PartCipher::SALT_BYTES`] bytes, then the plaintext, then space for the tag.
     ///
     /// # Panics
-    /// If it is shorter than [`PieceCipher::ADDED_BYTES`].
-    pub fn seal(&self, context: &str, buffer: &mut [u8]) {
+    /// If `buffer` is shorter than [`PartCipher::OVERHEAD_BYTES`].
+    pub fn encrypt(&self, context: &str, buffer: &mut [u8]) {
         let (salt, rest) = buffer.split_at_mut(SALT_BYTES);
-        let (piece, room) = rest.split_at_mut(rest.len() - TAG_BYTES);
-        let tag = self.key(salt).seal_in_place_separate_tag(nonce(), Aad::from(context), piece);
-        room.copy_from_slice(tag.expect("a piece is far below 64 GiB").as_ref());
+        let (part, tag_space) = rest.split_at_mut(rest.len() - TAG_BYTES);
+        let tag = self.key(salt).seal_in_place_separate_tag(nonce(), Aad::from(context), part);
+        tag_space.copy_from_slice(tag.expect("a part is far smaller than 64 GiB").as_ref());
     }
 
-    /// Returns the piece that was sealed for `context`, or `None` if `sealed` is anything else.
-    pub fn open<'a>(&self, context: &str, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
-        let (salt, rest) = sealed.split_at_mut_checked(SALT_BYTES)?;
-        self.key(salt).open_in_place(nonce(), Aad::from(context), rest).ok().map(|piece| &*piece)
+    /// Decrypts `ciphertext` in place and returns the plaintext, or `None` if it fails authentication for
+    /// `context`.
+    pub fn decrypt<'a>(&self, context: &str, ciphertext: &'a mut [u8]) -> Option<&'a [u8]> {
+        let (salt, rest) = ciphertext.split_at_mut_checked(SALT_BYTES)?;
+        self.key(salt).open_in_place(nonce(), Aad::from(context), rest).ok().map(|part| &*part)
     }
 
     fn key(&self, salt: &[u8]) -> LessSafeKey {
@@ -43,7 +45,7 @@ impl PieceCipher {
     }
 }
 
-/// Returns the nonce of a key that is used once.
+/// Returns an all-zero nonce, which is safe because each key is used only once.
 fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
@@ -53,23 +55,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_other_bytes_open_as_a_piece_or_panic() {
-        let cipher = PieceCipher([1; 32]);
-        let [sealed, other] = [2, 3].map(|salt| {
+    fn rejects_modified_or_truncated_parts() {
+        let cipher = PartCipher([1; 32]);
+        let [ciphertext, other] = [2, 3].map(|salt| {
             let mut buffer = [&[salt; SALT_BYTES][..], b"a piece", &[0; TAG_BYTES]].concat();
-            cipher.seal("id/0", &mut buffer);
+            cipher.encrypt("id/0", &mut buffer);
             buffer
         });
-        assert_eq!(sealed.len(), 7 + 40);
-        assert_ne!(sealed[SALT_BYTES..][..7], other[SALT_BYTES..][..7]);
-        assert_eq!(cipher.open("id/0", &mut sealed.clone()), Some(&b"a piece"[..]));
-        assert_eq!(cipher.open("id/15", &mut sealed.clone()), None);
-        assert_eq!(PieceCipher([2; 32]).open("id/0", &mut sealed.clone()), None);
-        for at in 0..sealed.len() {
-            let mut changed = sealed.clone();
+        assert_eq!(ciphertext.len(), 7 + 40);
+        assert_ne!(ciphertext[SALT_BYTES..][..7], other[SALT_BYTES..][..7]);
+        assert_eq!(cipher.decrypt("id/0", &mut ciphertext.clone()), Some(&b"a piece"[..]));
+        assert_eq!(cipher.decrypt("id/15", &mut ciphertext.clone()), None);
+        assert_eq!(PartCipher([2; 32]).decrypt("id/0", &mut ciphertext.clone()), None);
+        for at in 0..ciphertext.len() {
+            let mut changed = ciphertext.clone();
             changed[at] ^= 1;
-            assert_eq!(cipher.open("id/0", &mut changed), None, "{at}");
-            assert_eq!(cipher.open("id/0", &mut sealed[..at].to_vec()), None, "{at}");
+            assert_eq!(cipher.decrypt("id/0", &mut changed), None, "{at}");
+            assert_eq!(cipher.decrypt("id/0", &mut ciphertext[..at].to_vec()), None, "{at}");
         }
     }
 }

@@ -1,118 +1,115 @@
-//! Second names: alternative names for items whose own names collide on a case-insensitive or normalising
-//! file system.
-//!
-//! Some file systems ignore case, and some normalise accents. A server does neither. So both sides identify
-//! an item by its path at the server, and only the device knows its second name.
+//! Local aliases for items whose real names collide on the local file system.
+//! Some file systems ignore case or normalize Unicode, whereas the server does neither. Both sides therefore
+//! identify an item by its server path, and only the device knows about the alias.
 
 use super::TreePath;
-use super::path::{below, joined, moved, name, parent, take};
+use super::path::{below, join, name, parent, rebase, remove_subtree};
 use larder_core::Name;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// The label that is added to a second name.
+/// The label added to a name to form an alias.
 const LABEL: &str = "name conflict";
-/// The most second names that are tried for an item.
-const NAMES_MAX: u32 = 1000;
+/// Maximum number of aliases to try for one item.
+const MAX_CANDIDATES: u32 = 1000;
 
-/// The items with a second name, by path.
+/// The local aliases of items, keyed by server path.
 #[derive(Clone, Debug, Default)]
-pub struct SecondNames(BTreeMap<TreePath, Vec<u8>>);
+pub struct LocalAliases(BTreeMap<TreePath, Vec<u8>>);
 
-/// The names of a folder's entries on both sides.
+/// Maps a folder's on-disk names back to server names.
 #[derive(Debug, Default)]
-pub struct OwnNames {
-    /// The own name of each entry that the disk lists under its second one.
-    pub own: HashMap<Vec<u8>, Vec<u8>>,
-    /// Paths that need no second name any more: the disk lists an item by their own name.
+pub struct RealNames {
+    /// The real name of each entry that is stored under an alias, keyed by alias.
+    pub by_alias: HashMap<Vec<u8>, Vec<u8>>,
+    /// Paths that no longer need an alias, because the disk now lists an item under the real name.
     pub freed: Vec<TreePath>,
 }
 
-impl SecondNames {
-    /// Returns all second names, by path.
+impl LocalAliases {
+    /// Iterates over all paths and their aliases.
     pub fn iter(&self) -> impl Iterator<Item = (&TreePath, &Vec<u8>)> {
         self.0.iter()
     }
 
-    /// Returns the second name of the item at `path`, if it has one.
+    /// Returns the alias of the item at `path`, if it has one.
     pub fn get(&self, path: &[u8]) -> Option<&Vec<u8>> {
         self.0.get(path)
     }
 
-    /// Returns true if the item at `path` cannot have the name `listed` on the disk: it is the second one of
-    /// another item in the same folder.
-    pub fn is_taken(&self, path: &[u8], listed: &[u8]) -> bool {
-        self.inside(parent(path)).any(|(other, second)| second == listed && other != path)
+    /// Returns true if the item at `path` cannot use the given on-disk name, because that name is the alias
+    /// of a sibling.
+    pub fn is_taken(&self, path: &[u8], disk_name: &[u8]) -> bool {
+        self.children(parent(path)).any(|(other, alias)| alias == disk_name && other != path)
     }
 
-    /// Gives the item at `path` a second name, or takes it away.
-    pub fn set(&mut self, path: TreePath, second: Option<Vec<u8>>) {
-        match second {
-            Some(second) => drop(self.0.insert(path, second)),
+    /// Sets or clears the alias of the item at `path`.
+    pub fn set(&mut self, path: TreePath, alias: Option<Vec<u8>>) {
+        match alias {
+            Some(alias) => drop(self.0.insert(path, alias)),
             None => drop(self.0.remove(&path)),
         }
     }
 
-    /// Updates the paths of an item that was renamed, and of everything below it. A second name that was set
-    /// for `to` stays.
+    /// Updates the paths of a renamed item and its descendants. An alias already set for `to` is kept.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) {
         if self.0.is_empty() {
             return;
         }
-        let own = self.0.remove_entry(to);
+        let target_alias = self.0.remove_entry(to);
         self.0.remove(from);
-        let inside = take(&mut self.0, from);
-        self.0.extend(inside.into_iter().map(|(path, second)| (moved(&path, from, to), second)));
-        self.0.extend(own);
+        let children = remove_subtree(&mut self.0, from);
+        self.0.extend(children.into_iter().map(|(path, alias)| (rebase(&path, from, to), alias)));
+        self.0.extend(target_alias);
     }
 
-    /// Returns the path that the item at `path` has on the disk.
-    pub fn place<'a>(&self, path: &'a [u8]) -> Cow<'a, [u8]> {
+    /// Translates a server path to the on-disk path.
+    pub fn disk_path<'a>(&self, path: &'a [u8]) -> Cow<'a, [u8]> {
         if self.0.is_empty() {
             return Cow::Borrowed(path);
         }
         let slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(at, _)| at);
-        let place = slashes.chain([path.len()]).fold(TreePath::new(), |folder, end| {
+        let disk_path = slashes.chain([path.len()]).fold(TreePath::new(), |folder, end| {
             let item = &path[..end];
-            joined(&folder, self.0.get(item).map_or(name(item), Vec::as_slice))
+            join(&folder, self.0.get(item).map_or(name(item), Vec::as_slice))
         });
-        Cow::Owned(place)
+        Cow::Owned(disk_path)
     }
 
-    /// Returns the names of a folder's entries on both sides. `names` are those that the disk lists.
-    pub fn listed(&self, folder: &[u8], names: &[Vec<u8>]) -> OwnNames {
+    /// Maps `names`, the on-disk listing of `folder`, back to server names.
+    pub fn resolve_listing(&self, folder: &[u8], names: &[Vec<u8>]) -> RealNames {
         if self.0.is_empty() {
-            return OwnNames::default();
+            return RealNames::default();
         }
         let names: HashSet<&[u8]> = names.iter().map(Vec::as_slice).collect();
-        let mut second: Vec<_> = self.inside(folder).collect();
+        let mut aliased: Vec<_> = self.children(folder).collect();
         let mut freed = Vec::new();
-        let has_own = |path: &[u8], second: &[(&TreePath, &Vec<u8>)]| {
-            let own = name(path);
-            names.contains(own) && second.iter().all(|(_, other)| *other != own)
+        let has_real_name = |path: &[u8], aliased: &[(&TreePath, &Vec<u8>)]| {
+            let real_name = name(path);
+            names.contains(real_name) && aliased.iter().all(|(_, other)| *other != real_name)
         };
-        // An item that gets its own name back may free that of another one.
-        while let Some(at) = second.iter().position(|(path, _)| has_own(path, &second)) {
-            freed.push(second.swap_remove(at).0.clone());
+        // An item that regains its real name may in turn free the real name of another item.
+        while let Some(at) = aliased.iter().position(|(path, _)| has_real_name(path, &aliased)) {
+            freed.push(aliased.swap_remove(at).0.clone());
         }
-        let own = second.into_iter().map(|(path, second)| (second.clone(), name(path).to_vec()));
-        OwnNames { own: own.collect(), freed }
+        let real_name = aliased.into_iter().map(|(path, aliased)| (aliased.clone(), name(path).to_vec()));
+        RealNames { by_alias: real_name.collect(), freed }
     }
 
-    fn inside<'a>(&'a self, folder: &'a [u8]) -> impl Iterator<Item = (&'a TreePath, &'a Vec<u8>)> {
+    fn children<'a>(&'a self, folder: &'a [u8]) -> impl Iterator<Item = (&'a TreePath, &'a Vec<u8>)> {
         self.0.range(below(folder)).filter(move |(path, _)| parent(path) == folder)
     }
 }
 
-/// Returns second names for an item whose own name is `own`, the best one first. `listed` is the form in
-/// which the disk stores that name.
-pub fn second_names(own: &[u8], listed: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-    let changed = (listed != own).then(|| listed.to_vec());
-    let listed = Name::new(listed);
-    let labelled = move |number: u32| {
+/// Returns candidate aliases for an item, best first. The first argument is the item's real name, and the
+/// second is the form in which the disk stores that name.
+pub fn alias_candidates(real_name: &[u8], disk_name: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let changed = (disk_name != real_name).then(|| disk_name.to_vec());
+    let disk_name = Name::new(disk_name);
+    let labeled = move |number: u32| {
         let label = if number == 1 { LABEL.to_owned() } else { format!("{LABEL} {number}") };
-        let labelled = listed.as_ref().ok()?.labelled(&label).ok()?;
-        Some(labelled.as_bytes().to_vec())
+        let labeled = disk_name.as_ref().ok()?.with_label(&label).ok()?;
+        Some(labeled.as_bytes().to_vec())
     };
-    changed.into_iter().chain((1..=NAMES_MAX).map_while(labelled))
+    changed.into_iter().chain((1..=MAX_CANDIDATES).map_while(labeled))
 }

@@ -1,60 +1,65 @@
-//! Stops a run before it deletes or replaces too much: a disk that is not mounted, or a program that has
-//! encrypted all files, must not reach the other side.
+//! A safeguard against mass deletion or overwriting. The effects of an unmounted disk, or of ransomware that
+//! encrypted every file, must not propagate to the other side.
 //!
-//! See `docs/decisions/0435-folder-sync-deletes-on-both-sides.md`.
+//! See `docs/decisions/0435-folder-sync-propagates-deletions.md`.
 
 use super::row::{ItemChange, ItemContent, Row, Rows, SideState};
 use super::{SyncAction, SyncPlan};
 use crate::conflict::Side;
 use larder_core::{Error, Result};
 
-/// Maximum share of the files that a run deletes on a side, in percent.
-const PERCENT_MAX: u64 = 50;
-/// Maximum number of files that a run deletes on a side, unless the user gives a share.
-const FILES_MAX: u64 = 1000;
-/// Up to this number of files may always be deleted, unless the user gives a share.
-const FEW_FILES: u64 = 20;
-/// What a user does if the deletions are right. A watching process would keep the exception for all later
-/// runs.
-pub const CONFIRMATION: &str =
+/// Default maximum percentage of files that a run may delete on one side.
+const DEFAULT_MAX_PERCENT: u64 = 50;
+/// Maximum number of files that a run may delete on one side, unless the user sets a percentage.
+const DEFAULT_MAX_FILES: u64 = 1000;
+/// Deleting up to this many files is always allowed, unless the user sets a percentage.
+const ALWAYS_ALLOWED_FILES: u64 = 20;
+/// Tells the user how to confirm that the deletions are intended. `--watch` is excluded because a watching
+/// process would keep the override for all later runs.
+pub const CONFIRMATION_HINT: &str =
     "if that is right, run the same sync once with --max-delete 100 and without --watch";
-/// A run stops if all files were changed since the last one, and there are at least this many.
-const ALL_CHANGED_MIN: u64 = 100;
+/// A run aborts if every file has changed since the last run and there are at least this many files.
+const ALL_CHANGED_THRESHOLD: u64 = 100;
 
-/// The limit for the deletions of a run. It also applies to a published folder that may not be mounted.
+/// The limit on deletions per run. It also protects published folders, whose disk may be unmounted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MaxDelete {
-    /// The maximum share of the files in percent, if the user gives one. With 100, nothing is checked.
+    /// The maximum percentage of files, if the user set one. 100 disables all checks.
     pub percent: Option<u8>,
 }
 
 impl MaxDelete {
-    /// Takes the deletions on a side out of a plan for `rows` if they are too many, or if the other side is
-    /// empty: that may be so for a moment only. Returns the reasons. `known` are all items in the last common
-    /// state: how many, and how many of them are files.
+    /// Removes a side's deletions from `plan` if there are too many, or if the other side is empty, which may
+    /// be temporary. Returns the reasons for holding deletions back. The counts are those of the last common
+    /// state.
     ///
     /// # Errors
-    /// `Conflict` if all files were changed on a side. Then the plan must not be carried out.
-    pub fn hold_back(&self, rows: &Rows, plan: &mut SyncPlan, known: &ItemCounts) -> Result<Vec<String>> {
+    /// `Conflict` if every file changed on one side. The plan must not be executed in that case.
+    pub fn hold_back(
+        &self,
+        rows: &Rows,
+        plan: &mut SyncPlan,
+        base_counts: &ItemCounts,
+    ) -> Result<Vec<String>> {
         let mut reasons = Vec::new();
-        if self.percent == Some(100) || known.items == 0 {
+        if self.percent == Some(100) || base_counts.items == 0 {
             return Ok(reasons);
         }
         for side in Side::BOTH {
             let changed = rows.values().filter(|row| is_rewritten(row, side)).count() as u64;
-            if changed == known.files && changed >= ALL_CHANGED_MIN {
-                let what = format!("all {changed} files were changed {}", place(side));
-                return Err(Error::conflict(what).advise(CONFIRMATION));
+            if changed == base_counts.files && changed >= ALL_CHANGED_THRESHOLD {
+                let message = format!("all {changed} files were changed {}", describe_side(side));
+                return Err(Error::conflict(message).with_hint(CONFIRMATION_HINT));
             }
             let deleted = plan.actions.iter().filter(|action| is_deletion(action, side, rows)).count() as u64;
-            let is_few = self.percent.is_none() && deleted <= FEW_FILES;
+            let is_always_allowed = self.percent.is_none() && deleted <= ALWAYS_ALLOWED_FILES;
             let is_deleted_here =
                 |action: &SyncAction| matches!(action, SyncAction::Delete(on, _) if *on == side);
-            if plan.actions.iter().any(is_deleted_here) && is_empty(rows, side.other(), known) {
-                reasons.push(format!("the folder {} is empty now", place(side.other())));
-            } else if !is_few && !self.allows(deleted, known.files) {
-                let files = known.files;
-                reasons.push(format!("{deleted} of {files} files would be deleted {}", place(side)));
+            if plan.actions.iter().any(is_deleted_here) && is_empty(rows, side.other(), base_counts) {
+                reasons.push(format!("the folder {} is empty now", describe_side(side.other())));
+            } else if !is_always_allowed && !self.allows(deleted, base_counts.files) {
+                let files = base_counts.files;
+                reasons.push(format!("{deleted} of {files} files would be deleted {}", describe_side(side)));
             } else {
                 continue;
             }
@@ -63,10 +68,10 @@ impl MaxDelete {
         Ok(reasons)
     }
 
-    /// Returns true if `deleted` of `files` files may be deleted.
+    /// Returns true if a run may delete `deleted` files out of a total of `files`.
     pub fn allows(&self, deleted: u64, files: u64) -> bool {
-        let is_many = self.percent.is_none() && deleted > FILES_MAX;
-        !is_many && deleted * 100 <= files * self.percent.map_or(PERCENT_MAX, u64::from)
+        let exceeds_file_limit = self.percent.is_none() && deleted > DEFAULT_MAX_FILES;
+        !exceeds_file_limit && deleted * 100 <= files * self.percent.map_or(DEFAULT_MAX_PERCENT, u64::from)
     }
 }
 
@@ -75,23 +80,24 @@ impl MaxDelete {
 pub struct ItemCounts {
     /// Files, folders and symlinks.
     pub items: u64,
-    /// All but the folders.
+    /// All items except folders.
     pub files: u64,
 }
 
-fn place(side: Side) -> &'static str {
+fn describe_side(side: Side) -> &'static str {
     match side {
         Side::Local => "on this device",
         Side::Remote => "at the server",
     }
 }
 
-/// Returns true if nothing is left on `side` of the last common state, and nothing is new.
-fn is_empty(rows: &Rows, side: Side, known: &ItemCounts) -> bool {
-    let has_item = |row: &Row| matches!(row.now(side), SideState::Is(_) | SideState::Unknown);
+/// Returns true if `side` has lost every item of the last common state and has no new items.
+fn is_empty(rows: &Rows, side: Side, base_counts: &ItemCounts) -> bool {
+    let has_item = |row: &Row| matches!(row.state(side), SideState::Is(_) | SideState::Unknown);
     !rows.values().any(has_item)
-        && rows.values().filter(|row| row.base.is_some() && *row.now(side) == SideState::Gone).count() as u64
-            == known.items
+        && rows.values().filter(|row| row.base.is_some() && *row.state(side) == SideState::Gone).count()
+            as u64
+            == base_counts.items
 }
 
 fn is_deletion(action: &SyncAction, side: Side, rows: &Rows) -> bool {
@@ -99,9 +105,10 @@ fn is_deletion(action: &SyncAction, side: Side, rows: &Rows) -> bool {
     *on == side && !rows[path].content(side).is_some_and(ItemContent::is_folder)
 }
 
-/// Returns true if a file has another content on `side`. One that was not read must also have another time.
+/// Returns true if a file's content changed on `side`. A file that has not been hashed yet counts only if its
+/// mtime also changed.
 fn is_rewritten(row: &Row, side: Side) -> bool {
-    let (Some(base), SideState::Is(item)) = (&row.base, row.now(side)) else { return false };
+    let (Some(base), SideState::Is(item)) = (&row.base, row.state(side)) else { return false };
     let may_be_same =
         matches!(item.content, ItemContent::Unread(_)) && item.attributes.mtime == base.local.mtime;
     row.change(side) == ItemChange::Content && !may_be_same

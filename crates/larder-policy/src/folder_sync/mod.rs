@@ -1,18 +1,20 @@
-//! Folder sync: decides how an ordinary folder of a device and a folder of its server become equal again.
+//! Plans a two-way sync between an ordinary local folder and a folder on the server.
 //!
-//! This is a three-way comparison of the local state, the server's state, and the last state that both had in
-//! common. A [`Row`] describes a path that differs. [`unread`] names the files whose content has to be known
-//! first, [`renames()`] finds items that only got another path, and [`plan()`] decides about all others. Its
-//! caller carries the [`SyncAction`]s out, notes each of them as the new common state, looks at both sides
-//! again, and is done when nothing is left. So it can be interrupted at any point. [`MaxDelete`] holds back
-//! too many deletions. [`SecondNames`] resolve name collisions on case-insensitive or normalising
-//! file systems. [`FolderTimes`] are decided separately, because each change in a folder also changes
-//! its time.
+//! Planning is a three-way comparison of the local state, the server's state and the last common state. Each
+//! path that differs is a [`Row`]. First, [`files_to_read`] lists the files whose content must be read. Then
+//! [`detect_renames()`] detects moved items, and [`plan()`] handles everything else. The caller executes each
+//! [`SyncAction`], records its result as the new common state, and rescans both sides until no actions
+//! remain. A run can therefore be interrupted at any point.
 //!
-//! No decision depends on the time of day. The times of files are data, which only
-//! [`ConflictPolicy::KeepNewest`](crate::conflict::ConflictPolicy::KeepNewest) compares. The times of
-//! folders only decide which time both sides get.
+//! [`MaxDelete`] guards against mass deletion. [`LocalAliases`] resolves name collisions on case-insensitive
+//! or normalizing file systems. [`FolderTimes`] are handled separately, because every change inside a folder
+//! also changes its mtime.
+//!
+//! No decision depends on the wall clock. File mtimes are treated as data, and only
+//! [`ConflictPolicy::KeepNewest`](crate::conflict::ConflictPolicy::KeepNewest) orders them. Folder mtimes
+//! only determine which mtime both sides end up with.
 
+mod aliases;
 mod attributes;
 mod folder_times;
 mod max_delete;
@@ -20,12 +22,11 @@ pub mod path;
 mod plan;
 mod renames;
 mod row;
-mod second_names;
 
+pub use aliases::{LocalAliases, RealNames, alias_candidates};
 pub use folder_times::FolderTimes;
-pub use max_delete::{CONFIRMATION, ItemCounts, MaxDelete};
+pub use max_delete::{CONFIRMATION_HINT, ItemCounts, MaxDelete};
 pub use path::TreePath;
 pub use plan::{Options, SyncAction, SyncPlan, plan};
-pub use renames::{renames, unread};
-pub use row::{Attributes, Item, ItemContent, ItemId, Row, Rows, SideState, Stamp, Synced};
-pub use second_names::{OwnNames, SecondNames, second_names};
+pub use renames::{detect_renames, files_to_read};
+pub use row::{Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, Row, Rows, SideState};

@@ -1,14 +1,15 @@
-//! Decides about each path that differs between the two sides.
+//! Chooses an action for each path that differs between the two sides.
 //!
-//! - Without a common state, nothing is deleted: items that one side lacks are copied, and two different
-//!   contents are a conflict.
-//! - A change wins over a deletion, and over that of a folder above it.
-//! - Only the common state of an item is replaced or deleted, unless the [`ConflictPolicy`] says otherwise.
-//! - An item that was moved to a path is new there, even if the path had the same content before. Its old
-//!   path may be deleted at the same time, so this may be the only place that is left for it.
+//! - Without a common state, nothing is deleted. Items missing on one side are copied, and differing content
+//!   is a conflict.
+//! - A modification wins over a deletion, including the deletion of a parent folder.
+//! - An item is replaced or deleted only if it still matches the common state, unless the [`ConflictPolicy`]
+//!   says otherwise.
+//! - An item moved to a path counts as new there, even if that path had the same content before. Its old path
+//!   may be deleted in the same run, which would leave this as the only copy.
 
 use super::TreePath;
-use super::path::{ancestors, joined, name, parent};
+use super::path::{ancestors, join, name, parent};
 use super::row::{ItemChange, ItemContent, ItemId, Row, Rows, SideState};
 use crate::conflict::{ConflictPolicy, Side};
 use larder_core::{ChunkId, Name};
@@ -19,29 +20,29 @@ use std::collections::{BTreeSet, HashSet};
 pub struct Options {
     /// The policy that chooses a file's content if both sides changed it.
     pub policy: ConflictPolicy,
-    /// Delete items on one side that were deleted on the other. Without it, such files stay where they are.
+    /// Whether to propagate deletions. If false, a file deleted on one side is left in place on the other.
     pub sync_deletions: bool,
     /// The name of this device, for the names of conflict copies.
     pub device: String,
-    /// Both sides are compared for the first time. Then equal items keep their modes and times: the server's
-    /// need not be the right ones, because an upload by a browser has neither.
-    pub is_first: bool,
+    /// Whether this is the first sync. If so, items with equal content keep their own modes and mtimes. The
+    /// server's values may be meaningless, because browser uploads carry neither.
+    pub is_first_sync: bool,
 }
 
-/// A step that makes both sides more alike. `Side` is the side that changes.
+/// One step toward bringing both sides in sync. The `Side` is the side being modified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncAction {
-    /// Both sides agree: makes that the common state.
+    /// Records an item on which both sides agree as the common state.
     Adopt(TreePath),
-    /// Neither side has the item of the common state any more: forgets that state.
+    /// Drops the common state of an item that neither side has anymore.
     Forget(TreePath),
     /// Creates a folder.
     MakeFolder(Side, TreePath),
-    /// Gives this side the content and the attributes that the other one has.
+    /// Copies content and attributes from the other side to this side.
     Copy(Side, TreePath),
     /// Deletes a file or an empty folder.
     Delete(Side, TreePath),
-    /// Renames the local item, so that the server's can have the path.
+    /// Renames the local item to a conflict copy, freeing its path for the server's item.
     SetAside {
         /// The path that both sides use.
         path: TreePath,
@@ -53,10 +54,10 @@ pub enum SyncAction {
         /// The side that changes.
         on: Side,
         /// The path in the common state.
-        was: TreePath,
-        /// The path that the item has on this side. If it equals `to`, only the common state changes.
+        base_path: TreePath,
+        /// The item's current path on this side. If it equals `to`, only the common state changes.
         from: TreePath,
-        /// The path that it gets.
+        /// The item's new path.
         to: TreePath,
     },
 }
@@ -64,24 +65,24 @@ pub enum SyncAction {
 /// The steps that make both sides equal.
 #[derive(Debug, Default)]
 pub struct SyncPlan {
-    /// The steps in a possible order.
+    /// The actions, in a valid execution order.
     pub actions: Vec<SyncAction>,
-    /// The paths among them whose contents are in conflict.
+    /// The paths whose content is in conflict.
     pub conflicts: BTreeSet<TreePath>,
-    /// Files that one side has deleted and the other keeps, because deletions are not synchronised.
+    /// The number of files deleted on one side but kept on the other, because deletions are not synced.
     pub kept_files: u64,
 }
 
-/// Decides about all `rows`.
+/// Builds the plan for all `rows`.
 pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
     let mut plan = SyncPlan::default();
     let mut folders = Vec::new();
     let mut copies = Vec::new();
     let mut deletions = Vec::new();
     let gone_ids = Side::BOTH.map(|side| gone_ids(rows, side));
-    // The folders in which something stays or arrives.
+    // Folders that must exist on a side, because an item inside them is kept or created.
     let mut needed: HashSet<(Side, &[u8])> = HashSet::new();
-    // The contents of a folder come before the folder.
+    // Iterate in reverse, so that the contents of a folder are decided before the folder itself.
     for (path, row) in rows.iter().rev() {
         let is_needed = Side::BOTH.map(|side| needed.contains(&(side, &path[..])));
         let differing = DifferingPath { path, row, options, gone_ids: &gone_ids, is_needed };
@@ -90,7 +91,7 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
             let stays = match &action {
                 Some(SyncAction::MakeFolder(on, _) | SyncAction::Copy(on, _)) if *on == side => true,
                 Some(SyncAction::Delete(on, _)) if *on == side => false,
-                _ => row.has(side),
+                _ => row.exists_on(side),
             };
             if stays {
                 needed.insert((side, parent(path)));
@@ -106,33 +107,33 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
     plan.actions.extend(folders.into_iter().rev());
     plan.actions.extend(copies.into_iter().rev());
     plan.actions.extend(deletions);
-    wait_for_copies(&mut plan.actions);
+    defer_around_conflict_copies(&mut plan.actions);
     plan
 }
 
-/// Leaves the other steps at and below the paths of conflict copies to the next round. A copy may have got
-/// the place of an item that this plan deletes.
-fn wait_for_copies(actions: &mut Vec<SyncAction>) {
-    // A folder first loses what is deleted in it. So its copy has only what was changed.
+/// Defers to the next round all other actions at or below the old and new path of a conflict copy. This is
+/// needed because the conflict copy may take the place of an item that this plan deletes.
+fn defer_around_conflict_copies(actions: &mut Vec<SyncAction>) {
+    // Apply deletions inside a folder first, so that its conflict copy contains only the changed items.
     let deleted = actions.iter().filter_map(|action| match action {
         SyncAction::Delete(_, path) => Some(path.clone()),
         _ => None,
     });
-    let shrinking: HashSet<TreePath> =
+    let folders_with_deletions: HashSet<TreePath> =
         deleted.flat_map(|path| ancestors(&path).map(<[u8]>::to_vec).collect::<Vec<_>>()).collect();
-    actions.retain(|action| !matches!(action, SyncAction::SetAside { path, .. } if shrinking.contains(path)));
-    let aside = actions.iter().filter_map(|action| match action {
+    actions.retain(|action| !matches!(action, SyncAction::SetAside { path, .. } if folders_with_deletions.contains(path)));
+    let conflict_paths = actions.iter().filter_map(|action| match action {
         SyncAction::SetAside { path, to } => Some([path.clone(), to.clone()]),
         _ => None,
     });
-    let aside: HashSet<TreePath> = aside.flatten().collect();
+    let conflict_paths: HashSet<TreePath> = conflict_paths.flatten().collect();
     actions.retain(|action| match action {
         SyncAction::MakeFolder(_, path)
         | SyncAction::Copy(_, path)
         | SyncAction::Delete(_, path)
         | SyncAction::Adopt(path)
         | SyncAction::Forget(path) => {
-            !aside.contains(path) && !ancestors(path).any(|folder| aside.contains(folder))
+            !conflict_paths.contains(path) && !ancestors(path).any(|folder| conflict_paths.contains(folder))
         }
         SyncAction::SetAside { .. } | SyncAction::Rename { .. } => true,
     });
@@ -142,7 +143,7 @@ fn wait_for_copies(actions: &mut Vec<SyncAction>) {
 fn gone_ids(rows: &Rows, side: Side) -> HashSet<ItemId> {
     let gone = rows.values().filter_map(|row| {
         let id = row.base.as_ref()?.id(side);
-        let is_gone = match row.now(side) {
+        let is_gone = match row.state(side) {
             SideState::Gone => true,
             SideState::Is(item) => item.id != id,
             SideState::Same | SideState::Unknown => false,
@@ -159,7 +160,7 @@ struct DifferingPath<'a> {
     options: &'a Options,
     /// For the local and the remote side: the items that are no longer at their paths.
     gone_ids: &'a [HashSet<ItemId>; 2],
-    /// For the local and the remote side: something in this folder stays or arrives there.
+    /// For the local and the remote side: whether an item inside this folder is kept or created.
     is_needed: [bool; 2],
 }
 
@@ -180,23 +181,22 @@ impl DifferingPath<'_> {
 
     /// Returns how a side has changed. An item that was moved here counts as new content.
     fn change(&self, side: Side) -> ItemChange {
-        let was_moved_here = match self.row.now(side) {
+        let was_moved_here = match self.row.state(side) {
             SideState::Is(item) => self.is_replaced(side) && self.gone_ids[side as usize].contains(&item.id),
             _ => false,
         };
         if was_moved_here { ItemChange::Content } else { self.row.change(side) }
     }
 
-    /// Returns true if a side has another item here than in the common state.
+    /// Returns true if the item at this path on `side` is not the one recorded in the common state.
     fn is_replaced(&self, side: Side) -> bool {
-        match (self.row.now(side), &self.row.base) {
+        match (self.row.state(side), &self.row.base) {
             (SideState::Is(item), Some(base)) => item.id != base.id(side),
             _ => false,
         }
     }
 
-    /// Deletes the item on side `on` that the other one has deleted, unless something in this folder is
-    /// needed.
+    /// Propagates a deletion to side `on`, unless the item is a folder with contents that are still needed.
     fn delete(&self, on: Side, plan: &mut SyncPlan) -> Option<SyncAction> {
         if self.is_needed(on.other()) {
             return self.copy(on.other(), plan);
@@ -215,23 +215,25 @@ impl DifferingPath<'_> {
     fn copy(&self, on: Side, plan: &mut SyncPlan) -> Option<SyncAction> {
         let is_folder = self.row.content(on.other())?.is_folder();
         let was_folder = self.row.base.as_ref().is_some_and(|base| base.remote.content.is_folder());
-        if *self.row.now(on) == SideState::Gone && self.is_replaced(on.other()) && !(is_folder && was_folder)
+        if *self.row.state(on) == SideState::Gone
+            && self.is_replaced(on.other())
+            && !(is_folder && was_folder)
         {
-            // The path has a new item. The old one may still come back here, and must not count as unchanged
-            // then.
+            // The path now holds a new item. The old item may still be moved back here, and must not count as
+            // unchanged if it is.
             plan.actions.push(SyncAction::Forget(self.path.clone()));
         }
         match self.row.content(on).map(ItemContent::is_folder) {
             None if is_folder => Some(SyncAction::MakeFolder(on, self.path.clone())),
-            // A file takes the place of a folder in which something stays.
+            // A file is replacing a folder whose contents are still needed.
             Some(true) if !is_folder && self.is_needed(on) => self.set_aside(plan),
-            // The other kind follows when the path is free.
+            // The item type changed. Delete now, and create the new item once the path is free.
             Some(was_folder) if was_folder != is_folder => Some(SyncAction::Delete(on, self.path.clone())),
             _ => Some(SyncAction::Copy(on, self.path.clone())),
         }
     }
 
-    /// Decides about a path that both sides have changed.
+    /// Chooses the action for a path that changed on both sides.
     fn merge(&self, plan: &mut SyncPlan) -> Option<SyncAction> {
         let (SideState::Is(local), SideState::Is(remote)) = (&self.row.local, &self.row.remote) else {
             return None;
@@ -239,12 +241,13 @@ impl DifferingPath<'_> {
         if local.content == remote.content {
             let path = self.path.clone();
             let is_new = self.row.base.is_none();
-            let has_same = local.attributes.xattrs == remote.attributes.xattrs;
-            if is_new && self.options.is_first && has_same || local.attributes == remote.attributes {
+            let same_xattrs = local.attributes.xattrs == remote.attributes.xattrs;
+            if is_new && self.options.is_first_sync && same_xattrs || local.attributes == remote.attributes {
                 return Some(SyncAction::Adopt(path));
             }
             let winner = self.options.policy.choose(local.attributes.mtime, remote.attributes.mtime);
-            // An interrupted run may have copied a new item, which a user of this device has changed since.
+            // If the policy picks no winner, the local attributes of a new item win: an interrupted run may
+            // have copied the item, and a user of this device may have changed it since.
             let winner = winner.unwrap_or(if is_new { Side::Local } else { Side::Remote });
             return Some(SyncAction::Copy(winner.other(), path));
         }
@@ -261,7 +264,7 @@ impl DifferingPath<'_> {
     }
 
     fn set_aside(&self, plan: &mut SyncPlan) -> Option<SyncAction> {
-        let to = copy_name(self.path, self.row.content(Side::Local)?, &self.options.device)?;
+        let to = conflict_copy_path(self.path, self.row.content(Side::Local)?, &self.options.device)?;
         plan.conflicts.insert(self.path.clone());
         Some(SyncAction::SetAside { path: self.path.clone(), to })
     }
@@ -271,15 +274,15 @@ impl DifferingPath<'_> {
     }
 }
 
-/// Returns the path of a conflict copy. It depends only on the path, the content and the device, so that an
-/// interrupted run makes no second copy. `None` if there is no valid name.
-fn copy_name(path: &[u8], content: &ItemContent, device: &str) -> Option<TreePath> {
+/// Returns the path for a conflict copy, or `None` if no valid name exists. The result depends only on the
+/// path, content and device, so an interrupted run does not create a second copy.
+fn conflict_copy_path(path: &[u8], content: &ItemContent, device: &str) -> Option<TreePath> {
     let hash = match content {
         ItemContent::Folder | ItemContent::Unread(_) => String::new(),
-        ItemContent::File(head) => format!(", {}", &head.etag()[..8]),
+        ItemContent::File(root) => format!(", {}", &root.etag()[..8]),
         ItemContent::Symlink(target) => format!(", {:08x}", ChunkId::from_body(target).prefix() >> 32),
     };
     let label = format!("conflict from {device}{hash}");
-    let name = Name::new(name(path)).and_then(|name| name.labelled(&label)).ok()?;
-    Some(joined(parent(path), name.as_bytes()))
+    let name = Name::new(name(path)).and_then(|name| name.with_label(&label)).ok()?;
+    Some(join(parent(path), name.as_bytes()))
 }

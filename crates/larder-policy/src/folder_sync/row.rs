@@ -1,9 +1,8 @@
-//! The state of a path in a synchronised folder: the last common state, and the differences of each side from
-//! it.
+//! The state of one path in a synced folder: the last common state, and how each side differs from it.
 
 use super::TreePath;
 use crate::conflict::Side;
-use larder_core::{Head, Timestamp};
+use larder_core::{ManifestRoot, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -12,9 +11,9 @@ use std::collections::BTreeMap;
 pub enum ItemContent {
     /// A folder.
     Folder,
-    /// A regular file. Its head identifies the bytes.
-    File(Head),
-    /// A regular file of this many bytes that was not read since it changed.
+    /// A regular file, identified by its manifest root.
+    File(ManifestRoot),
+    /// A regular file of the given size whose content has not been read and hashed since it changed.
     Unread(u64),
     /// A symlink with this target.
     Symlink(Vec<u8>),
@@ -26,81 +25,85 @@ impl ItemContent {
         matches!(self, ItemContent::Folder)
     }
 
-    /// Returns the bytes of a file.
+    /// Returns the file size, or 0 for folders and symlinks.
     pub fn size_bytes(&self) -> u64 {
         match self {
-            ItemContent::File(head) => head.size_bytes,
+            ItemContent::File(root) => root.size_bytes,
             ItemContent::Unread(size_bytes) => *size_bytes,
             ItemContent::Folder | ItemContent::Symlink(_) => 0,
         }
     }
 }
 
-/// The id of an item, which stays the same when the item gets another path: the number of its node at the
-/// server, or its inode number on a device. It includes the birth time, because inode numbers are reused.
+/// An item's identity, which is stable across renames: the node id on the server, or the inode number on a
+/// device. The birth time is included because inode numbers are reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ItemId {
-    /// The number; 0 if it identifies nothing, because the file system keeps no times of birth.
+    /// The node id or inode number. 0 if the item cannot be identified because the file system does not
+    /// record birth times.
     pub number: u64,
-    /// The time of birth of a local item, or of a folder at the server.
-    pub born: Timestamp,
+    /// The birth time of a local item, or of a folder on the server.
+    #[serde(rename = "born")]
+    pub birth_time: Timestamp,
 }
 
-/// The synchronised attributes of an item.
+/// The attributes of an item that are synced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
-    /// Permission bits, 0o777.
+    /// The permission bits, masked with `0o777`.
     pub mode: u16,
-    /// The last change of the content; 0 for folders, which have [`FolderTimes`](super::FolderTimes).
+    /// The modification time. 0 for folders, which use [`FolderTimes`](super::FolderTimes) instead.
     pub mtime: Timestamp,
-    /// Extended attributes in the order of their names; empty if they are not synchronised.
+    /// Extended attributes, sorted by name. Empty if they are not synced.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 /// A file, folder or symlink on one side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// Identifies it on its side.
+    /// The item's identity on its own side.
     pub id: ItemId,
     /// The type and the content.
     pub content: ItemContent,
-    /// Its attributes.
+    /// The synced attributes.
     pub attributes: Attributes,
-    /// True for a file with several names.
-    pub is_linked: bool,
+    /// Whether the file has multiple hard links.
+    #[serde(rename = "is_linked")]
+    pub has_hard_links: bool,
 }
 
-/// The state of a local item. It differs after any change, so that unchanged files need not be read.
+/// A change token for a local item. Any modification changes the token, so unchanged files need not be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct ChangeToken {
     /// Identifies the item.
     pub id: ItemId,
-    /// Bytes of a file; 0 for folders.
+    /// File size in bytes. 0 for folders.
     pub size_bytes: u64,
     /// Permission bits.
     pub mode: u16,
-    /// The last change of the content; 0 for folders.
+    /// The modification time. 0 for folders.
     pub mtime: Timestamp,
-    /// The last change of anything, which no program can set; 0 for folders.
+    /// The status change time, which applications cannot set. 0 for folders.
     pub ctime: Timestamp,
 }
 
-/// In the common state, the size of an item that the device no longer has. No file is that large.
+/// Sentinel size in the common state for an item that is gone from the device. No real file is this large.
 const GONE_SIZE_BYTES: u64 = u64::MAX;
-/// In the common state, a bit in the mode of an item that the server no longer has. No permissions have it.
+/// Sentinel mode bit in the common state for an item that is gone from the server. It is not a permission
+/// bit.
 const GONE_MODE: u16 = 1 << 15;
 
-/// The last state of a path in which both sides agreed.
+/// The common state of a path: the last state on which both sides agreed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Synced {
-    /// The local item, as it was found afterwards. File systems round times and ignore permissions.
-    pub local: Stamp,
-    /// The item at the server.
+pub struct CommonState {
+    /// The local item as observed after syncing, since file systems may round times and ignore permissions.
+    pub local: ChangeToken,
+    /// The item on the server.
     pub remote: Item,
 }
 
-impl Synced {
-    /// Returns what identifies the item on a side.
+impl CommonState {
+    /// Returns the item's identity on a side.
     pub fn id(&self, side: Side) -> ItemId {
         match side {
             Side::Local => self.local.id,
@@ -108,22 +111,25 @@ impl Synced {
         }
     }
 
-    /// Returns the same state, but without the item on `side`. A run records that before the other side
-    /// follows a change of `side`. If the run is then interrupted, and a user brings the item back, the next
-    /// run takes it for a new one and keeps it. If the path has another local item by then, the run also
-    /// records the ctime of that one: while it stays the same, nothing came back.
+    /// Marks the item as gone on `side`.
+    ///
+    /// A run records this before propagating a change from `side`. If the run is then interrupted and the
+    /// user restores the item, the next run treats the item as new and keeps it. If a different local item
+    /// already occupies the path, the run also records that item's ctime. As long as the ctime is unchanged,
+    /// nothing has been restored.
     #[must_use]
-    pub fn gone_on(mut self, side: Side) -> Self {
+    pub fn mark_gone(mut self, side: Side) -> Self {
         match side {
             Side::Local => {
-                self.local = Stamp { size_bytes: GONE_SIZE_BYTES, ctime: Timestamp::default(), ..self.local };
+                self.local =
+                    ChangeToken { size_bytes: GONE_SIZE_BYTES, ctime: Timestamp::default(), ..self.local };
             }
             Side::Remote => self.remote.attributes.mode |= GONE_MODE,
         }
         self
     }
 
-    /// Returns the server's item, as it was there.
+    /// Returns the server's item, without the marker that `mark_gone` sets.
     pub fn into_remote(mut self) -> Item {
         self.remote.attributes.mode &= !GONE_MODE;
         self.remote
@@ -137,31 +143,31 @@ impl Synced {
     }
 }
 
-/// The present state of a side, compared with the last common state.
+/// The current state of one side, relative to the last common state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SideState {
-    /// The same; nothing if there is no common state.
+    /// Unchanged, or absent if there is no common state.
     #[default]
     Same,
-    /// Nothing any more.
+    /// The item no longer exists.
     Gone,
-    /// Unknown, because it cannot be read. That is never taken for a deletion.
+    /// The item could not be read. This is never treated as a deletion.
     Unknown,
-    /// This item.
+    /// The item as it is now.
     Is(Item),
 }
 
 /// A path that differs on at least one side.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Row {
-    /// The last common state; `None` if the path never was on both sides.
-    pub base: Option<Synced>,
+    /// The last common state, or `None` if the path has never existed on both sides.
+    pub base: Option<CommonState>,
     /// The state on this device.
     pub local: SideState,
-    /// The state at the server.
+    /// The state on the server.
     pub remote: SideState,
-    /// The state of the local item, if `local` has one.
-    pub stamp: Stamp,
+    /// The change token of the local item, if `local` holds an item.
+    pub change_token: ChangeToken,
 }
 
 /// All paths that differ.
@@ -172,7 +178,7 @@ pub type Rows = BTreeMap<TreePath, Row>;
 pub(super) enum ItemChange {
     Same,
     Attributes,
-    /// It is new, or has another content.
+    /// The item is new, or its content changed.
     Content,
     Gone,
     Unknown,
@@ -180,7 +186,7 @@ pub(super) enum ItemChange {
 
 impl Row {
     /// Returns the state of a side, compared with the last common state.
-    pub fn now(&self, side: Side) -> &SideState {
+    pub fn state(&self, side: Side) -> &SideState {
         match side {
             Side::Local => &self.local,
             Side::Remote => &self.remote,
@@ -188,8 +194,8 @@ impl Row {
     }
 
     /// Returns true if the path exists on a side, as far as that is known.
-    pub fn has(&self, side: Side) -> bool {
-        match self.now(side) {
+    pub fn exists_on(&self, side: Side) -> bool {
+        match self.state(side) {
             SideState::Same => self.base.is_some(),
             SideState::Gone => false,
             SideState::Unknown | SideState::Is(_) => true,
@@ -198,17 +204,17 @@ impl Row {
 
     /// Returns the content on a side; `None` if there is none or it is unknown.
     pub fn content(&self, side: Side) -> Option<&ItemContent> {
-        match self.now(side) {
+        match self.state(side) {
             SideState::Same => self.base.as_ref().map(|base| &base.remote.content),
             SideState::Is(item) => Some(&item.content),
             SideState::Gone | SideState::Unknown => None,
         }
     }
 
-    /// Returns the state of the local item; `None` if there is none or it is unknown.
-    pub fn local_stamp(&self) -> Option<Stamp> {
+    /// Returns the change token of the local item, or `None` if the item is absent or unknown.
+    pub fn local_change_token(&self) -> Option<ChangeToken> {
         match &self.local {
-            SideState::Is(_) => Some(self.stamp),
+            SideState::Is(_) => Some(self.change_token),
             SideState::Same => self.base.as_ref().map(|base| base.local),
             SideState::Gone | SideState::Unknown => None,
         }
@@ -223,25 +229,26 @@ impl Row {
         }
     }
 
-    /// Makes the path unknown on a side that has it, so that both sides keep their items.
-    pub fn leave_alone(&mut self) {
-        if self.has(Side::Local) {
+    /// Marks the path as unknown on a side where it exists, so that neither side is modified.
+    pub fn skip(&mut self) {
+        if self.exists_on(Side::Local) {
             self.local = SideState::Unknown;
-        } else if self.has(Side::Remote) {
+        } else if self.exists_on(Side::Remote) {
             self.remote = SideState::Unknown;
         }
     }
 
     pub(super) fn change(&self, side: Side) -> ItemChange {
-        let item = match self.now(side) {
+        let item = match self.state(side) {
             SideState::Same => return ItemChange::Same,
             SideState::Gone => return ItemChange::Gone,
             SideState::Unknown => return ItemChange::Unknown,
             SideState::Is(item) => item,
         };
         let Some(base) = &self.base else { return ItemChange::Content };
-        let is_back = base.is_gone_on(side) && !(side == Side::Local && self.is_unchanged_since(&base.local));
-        if is_back || item.content != base.remote.content {
+        let is_restored =
+            base.is_gone_on(side) && !(side == Side::Local && self.is_unchanged_since(&base.local));
+        if is_restored || item.content != base.remote.content {
             return ItemChange::Content;
         }
         let before = &base.remote.attributes;
@@ -255,9 +262,11 @@ impl Row {
         if is_same { ItemChange::Same } else { ItemChange::Attributes }
     }
 
-    /// Returns true if the local item is the same as when a run recorded its ctime in `known`.
-    fn is_unchanged_since(&self, known: &Stamp) -> bool {
-        // Folders have no ctime.
-        known.ctime != Timestamp::default() && (self.stamp.id, self.stamp.ctime) == (known.id, known.ctime)
+    /// Returns true if the local item has not changed since a run recorded its ctime in the given change
+    /// token.
+    fn is_unchanged_since(&self, recorded: &ChangeToken) -> bool {
+        // The token of a folder has a ctime of 0, which proves nothing.
+        recorded.ctime != Timestamp::default()
+            && (self.change_token.id, self.change_token.ctime) == (recorded.id, recorded.ctime)
     }
 }

@@ -1,10 +1,10 @@
-//! What a device decides when it fetches from other devices: who seems to have a chunk ([`Summary`]), and
-//! which of them is asked for it ([`Sources`]), and which filters a focused sync sends ([`FocusRound`]).
+//! Policies for fetching chunks from peers: which peers probably have a chunk ([`BloomFilter`]), which one to
+//! request it from ([`Sources`]), and which Bloom filters to send in a focused sync ([`FocusRound`]).
 
+mod bloom_filter;
 mod round;
 mod sources;
-mod summary;
 
+pub use bloom_filter::BloomFilter;
 pub use round::FocusRound;
-pub use sources::{PartEnd, SourceId, SourcePart, Sources, WantedChunks};
-pub use summary::Summary;
+pub use sources::{PartOutcome, SourceId, SourcePart, Sources, WantedChunks};

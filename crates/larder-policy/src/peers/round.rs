@@ -1,49 +1,51 @@
-//! The filters for one round of a focused sync, in which a requester says which slices of a file it has.
+//! The Bloom filters for one round of focused sync, with which a requester lists the slices of a file that it
+//! already has.
 //!
-//! A filter claims a few of the missing slices, too, and the neighbour will not send those. Only another salt
-//! brings them, so a salt must never be used for two rounds.
+//! False positives hide a few missing slices, and the peer will not send those. Only a different salt reveals
+//! them, so a salt must never be reused across rounds.
 
-use super::{PartEnd, SourcePart, Summary};
+use super::{BloomFilter, PartOutcome, SourcePart};
 use larder_core::ChunkId;
 use std::collections::HashSet;
 
-/// The most salts that are tried for a round. With 41 of 4,096 slices missing, one salt hides some of them in
-/// 56 % of the rounds, and each of four does in 10 %.
-const SALTS_MAX: usize = 4;
+/// Maximum number of salts to try per round. With 41 of 4,096 slices missing, a single salt hides at least
+/// one of them in 56% of rounds, whereas the best of four does so in 10%.
+const MAX_SALTS: usize = 4;
 
-/// What a requester sends in one round.
+/// The data that a requester sends in one round.
 pub struct FocusRound {
-    /// The slices that it has, in the windows of the whole file.
-    pub summary: Summary,
-    /// The number of missing slices that the summary shows as missing.
-    pub count: usize,
+    /// A Bloom filter of the slices that the requester has, sized for the whole file.
+    pub filter: BloomFilter,
+    /// The number of missing slices that are not hidden by false positives.
+    pub visible_missing: usize,
 }
 
 impl FocusRound {
-    /// The most rounds for one file, with all neighbours together.
-    pub const ROUNDS_MAX: usize = 8;
+    /// Maximum number of rounds per file, across all peers.
+    pub const MAX_ROUNDS: usize = 8;
 
-    /// Summarises `all` slices of a file but the `missing` ones. `salt` returns random bytes.
-    pub fn new(all: &[ChunkId], missing: &[ChunkId], salt: &mut dyn FnMut() -> [u8; 16]) -> Self {
-        let lacks: HashSet<&ChunkId> = missing.iter().collect();
-        let mut salted = || {
-            let mut summary = Summary::new(all.len(), salt());
-            all.iter().filter(|id| !lacks.contains(id)).for_each(|id| summary.insert(id));
-            Self { count: missing.iter().filter(|id| !summary.may_have(id)).count(), summary }
+    /// Builds a filter of all the file's slices except the `missing` ones. `salt` must return random bytes.
+    pub fn new(all_slices: &[ChunkId], missing: &[ChunkId], salt: &mut dyn FnMut() -> [u8; 16]) -> Self {
+        let missing_set: HashSet<&ChunkId> = missing.iter().collect();
+        let mut with_new_salt = || {
+            let mut filter = BloomFilter::new(all_slices.len(), salt());
+            all_slices.iter().filter(|id| !missing_set.contains(id)).for_each(|id| filter.insert(id));
+            Self { visible_missing: missing.iter().filter(|id| !filter.may_contain(id)).count(), filter }
         };
-        let mut best = salted();
-        for _ in 1..SALTS_MAX {
-            if best.count < missing.len() {
-                best = std::cmp::max_by_key(best, salted(), |round| round.count);
+        let mut best = with_new_salt();
+        for _ in 1..MAX_SALTS {
+            if best.visible_missing < missing.len() {
+                best = std::cmp::max_by_key(best, with_new_salt(), |round| round.visible_missing);
             }
         }
         best
     }
 
-    /// Returns how `part` has ended after a whole answer: its neighbour is asked again if the filters have
-    /// hidden a chunk of it. `ids` are the chunks of the call.
-    pub fn answered(&self, part: &SourcePart, ids: &[ChunkId]) -> PartEnd {
-        let is_hidden = part.chunks.iter().any(|at| self.summary.may_have(&ids[*at]));
-        if is_hidden { PartEnd::Abandoned } else { PartEnd::Answered }
+    /// Returns the outcome of `part` after a complete response. If a false positive hid one of its chunks,
+    /// the outcome allows requesting from the same peer again. `ids` are all the chunks being fetched, which
+    /// `part` refers to by index.
+    pub fn outcome(&self, part: &SourcePart, ids: &[ChunkId]) -> PartOutcome {
+        let is_hidden = part.chunks.iter().any(|at| self.filter.may_contain(&ids[*at]));
+        if is_hidden { PartOutcome::Abandoned } else { PartOutcome::Complete }
     }
 }

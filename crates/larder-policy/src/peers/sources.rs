@@ -1,54 +1,55 @@
-//! Chooses, for one reader, which chunks are asked of which neighbour, and which of the server.
+//! Source selection: decides which chunks a reader requests from which peer, and which from the server.
 //!
-//! The planner keeps several calls in flight. Each call asks one source at a time for a *part* of its chunks,
-//! and takes the source that will be done first, by measured speed and by the parts that it has already. So
-//! several sources send at once, each as much as it can, and a call needs no thread but its own.
+//! The planner keeps several *calls* in flight, each of which fetches a batch of chunks. Each call requests a
+//! *part* of its chunks from one source at a time, choosing the source expected to finish first given its
+//! current load and its *pace*, which is the measured time per chunk. Several sources therefore send in
+//! parallel, each at its own speed, and a call needs no extra threads.
 //!
-//! A neighbour is never trusted: it has a time limit for its part, and what it has not delivered goes to the
-//! next source. The server is asked for whatever no neighbour has.
+//! Peers are never trusted. Each part has a timeout, and undelivered chunks move on to the next source. The
+//! server supplies any chunk that no peer has.
 
 use crate::Tick;
 use larder_core::ChunkId;
 use std::time::Duration;
 
-/// The most sources that are remembered. More are only if each has a part.
-const SOURCES_MAX: usize = 64;
-/// The time for a chunk that a neighbour is assumed to take until it is measured: 50 MB/s.
-const NEIGHBOUR_PACE: Duration = Duration::from_millis(5);
-/// The same for the server: 2.5 MB/s.
-const SERVER_PACE: Duration = Duration::from_millis(100);
-/// The server is tried with one chunk after this many have come from neighbours below their assumed speed.
-const SERVER_TRIAL_AFTER: u32 = 256;
-/// The number of chunks over which the pace is averaged. Their sizes differ by a factor of 16.
-const SAMPLES_MAX: u32 = 8;
-/// A part has as many chunks as its source delivers in this time, and one at least.
-const PART_TIME: Duration = Duration::from_millis(250);
-/// The most chunks in a part of a source that is not measured, and in one that the server takes from
-/// neighbours: it has no time limit, and short chunks make a slow line seem fast.
-const TRIAL_CHUNKS: usize = 4;
-/// A neighbour loses its part after [`GRACE`] and this many times the expected time.
-const LATE_FACTOR: u32 = 4;
+/// Maximum number of sources tracked. Exceeded only if all of them have parts in flight.
+const MAX_SOURCES: usize = 64;
+/// Assumed time per chunk for a peer that has not been measured yet (50 MB/s).
+const DEFAULT_PEER_PACE: Duration = Duration::from_millis(5);
+/// Assumed time per chunk for the server until it is measured (2.5 MB/s).
+const DEFAULT_SERVER_PACE: Duration = Duration::from_millis(100);
+/// Probe the server with one chunk after this many chunks have come from peers that are slower than assumed.
+const SERVER_PROBE_AFTER_CHUNKS: u32 = 256;
+/// The number of chunks over which the pace is averaged, since chunk sizes vary by a factor of 16.
+const MAX_SAMPLES: u32 = 8;
+/// A part holds as many chunks as its source can deliver in this time, and at least one.
+const TARGET_PART_DURATION: Duration = Duration::from_millis(250);
+/// Maximum chunks per part for an unmeasured source, and for the server when peers also have the chunks. The
+/// server is limited because its parts have no timeout, and small chunks can make a slow connection look
+/// fast.
+const PROBE_CHUNKS: usize = 4;
+/// A peer's part times out after [`GRACE`] plus this multiple of the expected time.
+const TIMEOUT_FACTOR: u32 = 4;
 const GRACE: Duration = Duration::from_secs(1);
-/// Once a call has waited this long for neighbours for nothing, it asks the server first: after two silent
-/// ones.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// The most time for a part, unless one chunk needs more. Once a call has waited this long for nothing, each
-/// neighbour that loses a part has failed.
-const LIMIT_MAX: Duration = Duration::from_secs(30);
-/// The most time for one chunk: the longest one at 3.5 KiB/s. Only the best source gets a part, so one that
-/// is this slow has no substitute.
-const CHUNK_LIMIT_MAX: Duration = Duration::from_secs(300);
-/// An idle source is measured again after [`VALID`] and this many times its pace. So trials of a slow one
-/// take a twentieth of the time of one call.
-const TRIAL_FACTOR: u32 = 20;
-const VALID: Duration = Duration::from_secs(5);
-/// The time for which a source is left out after a failure. It doubles with each further one.
-const REST: Duration = Duration::from_secs(10);
-const REST_MAX: Duration = Duration::from_secs(300);
-/// The time for which a neighbour is left out after it has sent wrong bytes.
-const LIAR_REST: Duration = Duration::from_secs(3600);
+/// Once a call has wasted this much time on peers, which takes two unresponsive peers, it prefers the server.
+const PREFER_SERVER_AFTER: Duration = Duration::from_secs(2);
+/// Maximum timeout for a part, unless a single chunk needs longer. Once a call has wasted this much time on
+/// peers, every further timeout counts as a failure of the peer that timed out.
+const MAX_PART_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum timeout for a single chunk: the time that the largest chunk takes at 3.5 KiB/s. Parts only go to
+/// the best source, so if a source this slow was chosen, there is no faster one.
+const MAX_CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
+/// An idle source is measured again after [`MEASUREMENT_TTL`] plus this multiple of its pace, so that probing
+/// a slow source takes up at most a twentieth of one call's time.
+const REPROBE_FACTOR: u32 = 20;
+const MEASUREMENT_TTL: Duration = Duration::from_secs(5);
+/// Initial backoff for a source that failed. It doubles with each further failure.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+/// How long a peer is banned after sending corrupt data.
+const CORRUPT_PEER_BAN: Duration = Duration::from_secs(3600);
 
-/// Names a source: the server, or a device with all of its processes.
+/// Identifies a source: the server, or a device including all of its processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceId(pub u64);
 
@@ -56,153 +57,160 @@ impl SourceId {
     /// The server.
     pub const SERVER: Self = Self(u64::MAX);
 
-    /// Returns the name of the device with this id.
-    pub fn of_device(id: &str) -> Self {
+    /// Returns the source id for a device id.
+    pub fn for_device(id: &str) -> Self {
         Self(ChunkId::from_body(id.as_bytes()).prefix() >> 1)
     }
 }
 
-/// Chunks to ask of one source in one request.
+/// Chunks to fetch from one source in one request.
 pub struct SourcePart {
     /// The source.
     pub source: SourceId,
-    /// The index of its offer, in the order of [`WantedChunks::offer`]. That of the server is after them all.
-    pub offer: usize,
-    /// The indexes of the chunks in their call, ascending. There is one at least.
+    /// The index of the source's offer, in the order of calls to [`WantedChunks::offer`]. The server comes
+    /// last.
+    pub offer_index: usize,
+    /// The indexes of the chunks within the call, in ascending order. Never empty.
     pub chunks: Vec<usize>,
-    /// The time after which the caller ends the request with [`PartEnd::Abandoned`]. The server has none.
-    pub limit: Option<Duration>,
+    /// The timeout after which the caller aborts the request with [`PartOutcome::Abandoned`]. `None` for the
+    /// server.
+    pub timeout: Option<Duration>,
 }
 
-/// How the request for a [`SourcePart`] has ended.
+/// The outcome of the request for a [`SourcePart`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PartEnd {
-    /// The source has answered. It lacks the chunks that have not arrived.
-    Answered,
-    /// The caller has ended the request, because its time was over or the call was cancelled.
+pub enum PartOutcome {
+    /// The response is complete. The source does not have the chunks that did not arrive.
+    Complete,
+    /// The caller aborted the request because it timed out or was canceled.
     Abandoned,
-    /// The source was not reached, has refused, or broke off.
+    /// The source was unreachable, rejected the request, or disconnected.
     Failed,
-    /// The source has sent wrong bytes.
-    Lied,
+    /// The source sent corrupt data.
+    Corrupt,
 }
 
-/// The chunks of one call, by their indexes, and who may have them.
+/// The chunks of one call, by index, and the sources that may have them.
 pub struct WantedChunks {
     is_missing: Vec<bool>,
-    /// The sources, and for which chunks each may still be asked. The server is the last.
+    /// Each source, with the chunks that may still be requested from it. The server comes last.
     offers: Vec<(SourceId, Vec<bool>)>,
-    /// The time at which the present part began, or its last chunk arrived.
-    moved_at: Tick,
-    /// The time for which it has waited for chunks that neighbours did not send.
-    lost: Duration,
+    /// When the current part started, or when its latest chunk arrived.
+    last_progress_at: Tick,
+    /// Total time wasted waiting for chunks that peers did not send.
+    wasted: Duration,
     is_focused: bool,
 }
 
 impl WantedChunks {
-    /// Wants this many chunks, all of which the server may have.
+    /// Creates a call for `count` chunks, all of which the server may have.
     pub fn new(count: usize) -> Self {
         let offers = vec![(SourceId::SERVER, vec![true; count])];
         Self {
             is_missing: vec![true; count],
             offers,
-            lost: Duration::ZERO,
-            moved_at: Tick(0),
+            wasted: Duration::ZERO,
+            last_progress_at: Tick(0),
             is_focused: false,
         }
     }
 
-    /// Wants chunks from devices alone, for a server.
+    /// Creates a call that only uses devices as sources. Used by the server itself.
     pub fn without_server(count: usize) -> Self {
         Self { offers: vec![(SourceId::SERVER, vec![false; count])], ..Self::new(count) }
     }
 
-    /// Wants chunks in a focused sync. A part then has all chunks for which its neighbour is the best source.
-    /// Those for which the server is get no part.
+    /// Creates a call for a focused sync. Each part then covers every chunk for which its peer is the best
+    /// source. Chunks for which the server is the best source are not assigned to any part.
     pub fn focused(count: usize) -> Self {
         Self { is_focused: true, ..Self::new(count) }
     }
 
-    /// Adds a neighbour, with the indexes of the chunks that it may have. Among equals, the first is asked.
-    /// A device makes an offer for each of its caches. They share its speed, its failures and its lies.
-    pub fn offer(&mut self, neighbour: SourceId, may_have: &dyn Fn(usize) -> bool) {
+    /// Adds a peer, with a predicate for the chunk indexes that it may have. Ties go to the peer added first.
+    ///
+    /// A device makes one offer per cache. These offers share the device's measured speed, failures and bans.
+    pub fn offer(&mut self, peer: SourceId, may_have: &dyn Fn(usize) -> bool) {
         let chunks = (0..self.is_missing.len()).map(may_have).collect();
-        self.offers.insert(self.offers.len() - 1, (neighbour, chunks));
+        self.offers.insert(self.offers.len() - 1, (peer, chunks));
     }
 
     /// Returns true if the chunk with this index has not arrived.
-    pub fn is_missing(&self, at: usize) -> bool {
-        self.is_missing[at]
+    pub fn is_missing(&self, index: usize) -> bool {
+        self.is_missing[index]
     }
 }
 
-/// What a reader knows about its sources. All of its calls share it.
+/// A reader's statistics about its sources, shared by all of its calls.
 ///
-/// A call repeats three steps: [`Sources::next_part`], [`Sources::arrived`] for each verified chunk, and
-/// always [`Sources::ended`]. Chunks of a later part can lie before those of an earlier one.
+/// Each call loops over three steps: [`Sources::next_part`], then [`Sources::record_arrival`] for each
+/// verified chunk, and finally [`Sources::record_outcome`] whatever the outcome. A later part may contain
+/// chunks that precede those of an earlier part.
 #[derive(Default)]
 pub struct Sources {
-    known: Vec<Source>,
-    /// Chunks from neighbours below their assumed speed, since the server was last asked.
+    tracked: Vec<Source>,
+    /// The number of chunks received from slower-than-assumed peers since the last request to the server.
     slow_chunks: u32,
 }
 
 struct Source {
     id: SourceId,
-    /// The mean time from one chunk to the next, over all of its parts.
+    /// The mean interval between chunks, across all of the source's parts.
     pace: Duration,
     /// The number of chunks in that mean.
     samples: u32,
-    /// The number of parts that it has now.
-    parts: u32,
-    /// The time of its last chunk, or at which it became busy or idle.
-    since: Tick,
-    /// The number of failures since its last chunk.
+    /// The number of parts in flight.
+    parts_in_flight: u32,
+    /// When the last chunk arrived, or when the source last became busy or idle.
+    last_activity_at: Tick,
+    /// The number of failures since the source last delivered a chunk.
     failures: u32,
-    rests_until: Tick,
+    backoff_until: Tick,
 }
 
 impl Source {
-    /// Returns the time that each chunk of a further part would take.
+    /// Returns the expected time per chunk for an additional part.
     fn cost(&self, now: Tick) -> Duration {
-        // A source that has stopped gets no further part, long before it loses one.
-        let silence = if self.parts > 0 { now.since(self.since) } else { Duration::ZERO };
-        self.pace.max(silence).saturating_mul(self.parts + 1)
+        // A stalled source stops getting new parts long before its current part times out.
+        let silence =
+            if self.parts_in_flight > 0 { now.since(self.last_activity_at) } else { Duration::ZERO };
+        self.pace.max(silence).saturating_mul(self.parts_in_flight + 1)
     }
 
-    /// Returns the place in the order in which sources are asked, or `None` if it is left out.
-    fn rank(&self, now: Tick, tries_server: bool) -> Option<Duration> {
+    /// Returns the sort key for choosing a source (lowest first), or `None` if the source is excluded.
+    fn rank(&self, now: Tick, probe_server: bool) -> Option<Duration> {
         let is_server = self.id == SourceId::SERVER;
-        let is_tried = self.samples == 0 && self.parts == 0 && (tries_server || !is_server);
-        match (is_server, now < self.rests_until) {
+        let needs_probe = self.samples == 0 && self.parts_in_flight == 0 && (probe_server || !is_server);
+        match (is_server, now < self.backoff_until) {
             (true, true) => Some(Duration::MAX),
             (false, true) => None,
-            (_, false) if is_tried => Some(Duration::ZERO),
+            (_, false) if needs_probe => Some(Duration::ZERO),
             (_, false) => Some(self.cost(now)),
         }
     }
 }
 
 impl Sources {
-    /// Returns the next request of a call. It has the first missing chunk that a source may have. Returns
-    /// `None` if all have arrived, or were asked of the server and of each neighbour that may have them.
+    /// Returns the next request for a call, which includes the first missing chunk that any source may have.
+    /// Returns `None` once every chunk has either arrived or been requested from the server and from every
+    /// peer that may have it.
     pub fn next_part(&mut self, now: Tick, wanted: &mut WantedChunks) -> Option<SourcePart> {
-        // A call for few chunks may be that of a waiting program.
-        let is_bulk = wanted.is_missing.len() > TRIAL_CHUNKS && !wanted.is_focused;
-        let tries_server = is_bulk && self.slow_chunks >= SERVER_TRIAL_AFTER;
-        let ranks = wanted.offers.iter().map(|(id, _)| self.source(now, *id).rank(now, tries_server));
+        // Only large calls probe the server, because an application may be blocked on a small call.
+        let is_bulk = wanted.is_missing.len() > PROBE_CHUNKS && !wanted.is_focused;
+        let probe_server = is_bulk && self.slow_chunks >= SERVER_PROBE_AFTER_CHUNKS;
+        let ranks = wanted.offers.iter().map(|(id, _)| self.source(now, *id).rank(now, probe_server));
         let ranks: Vec<Option<Duration>> = ranks.collect();
         let offers = &wanted.offers;
-        let prefers_server = wanted.lost >= PATIENCE && !self.is_resting(now, SourceId::SERVER);
-        let candidates = |at| {
+        let prefers_server =
+            wanted.wasted >= PREFER_SERVER_AFTER && !self.is_backing_off(now, SourceId::SERVER);
+        let candidates = |index| {
             let ranked = ranks.iter().enumerate().filter_map(|(offer, rank)| Some(((*rank)?, offer)));
-            ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].1[at])
+            ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].1[index])
         };
-        let missing = (0..wanted.is_missing.len()).filter(|at| wanted.is_missing[*at]);
-        let best = missing.filter_map(|at| {
-            let (_, offer) = candidates(at)
+        let missing = (0..wanted.is_missing.len()).filter(|index| wanted.is_missing[*index]);
+        let best = missing.filter_map(|index| {
+            let (_, offer) = candidates(index)
                 .min_by_key(|(rank, offer)| (prefers_server && offer + 1 < offers.len(), *rank))?;
-            Some((at, offer))
+            Some((index, offer))
         });
         let mut best = best.filter(|(_, offer)| !wanted.is_focused || offer + 1 < offers.len()).peekable();
         let chosen = best.peek()?.1;
@@ -210,109 +218,126 @@ impl Sources {
         self.slow_chunks *= u32::from(!is_server);
         let source = self.source(now, offers[chosen].0);
         let cost = source.cost(now);
-        let room = (PART_TIME.as_nanos() / cost.as_nanos().max(1)).max(1) as usize;
-        let room = match (is_server, source.samples) {
+        let max_chunks = (TARGET_PART_DURATION.as_nanos() / cost.as_nanos().max(1)).max(1) as usize;
+        let max_chunks = match (is_server, source.samples) {
             (true, 0) => 1,
-            (true, _) | (false, 0) => room.min(TRIAL_CHUNKS),
-            (false, _) => room,
+            (true, _) | (false, 0) => max_chunks.min(PROBE_CHUNKS),
+            (false, _) => max_chunks,
         };
         let mut chunks = Vec::new();
-        for (at, _) in best.filter(|(_, offer)| *offer == chosen) {
-            // What only the server has is not worth another round trip to it.
-            if chunks.len() < room || wanted.is_focused || (is_server && candidates(at).count() == 1) {
-                chunks.push(at);
+        for (index, _) in best.filter(|(_, offer)| *offer == chosen) {
+            // Include chunks that only the server has, to save another round trip.
+            if chunks.len() < max_chunks || wanted.is_focused || (is_server && candidates(index).count() == 1)
+            {
+                chunks.push(index);
             }
         }
-        if source.parts == 0 {
-            source.since = now;
+        if source.parts_in_flight == 0 {
+            source.last_activity_at = now;
         }
-        source.parts += 1;
-        wanted.moved_at = now;
-        let time_for = |count: usize| GRACE.saturating_add(cost.saturating_mul(LATE_FACTOR * count as u32));
-        let limit = time_for(chunks.len()).min(time_for(1).clamp(LIMIT_MAX, CHUNK_LIMIT_MAX));
-        Some(SourcePart { source: source.id, offer: chosen, chunks, limit: (!is_server).then_some(limit) })
+        source.parts_in_flight += 1;
+        wanted.last_progress_at = now;
+        let time_for =
+            |count: usize| GRACE.saturating_add(cost.saturating_mul(TIMEOUT_FACTOR * count as u32));
+        let timeout = time_for(chunks.len()).min(time_for(1).clamp(MAX_PART_TIMEOUT, MAX_CHUNK_TIMEOUT));
+        Some(SourcePart {
+            source: source.id,
+            offer_index: chosen,
+            chunks,
+            timeout: (!is_server).then_some(timeout),
+        })
     }
 
-    /// Records that a chunk of `part` has arrived with the right bytes. `at` is its index in the call.
-    pub fn arrived(&mut self, now: Tick, wanted: &mut WantedChunks, part: &SourcePart, at: usize) {
-        wanted.is_missing[at] = false;
-        wanted.moved_at = now;
+    /// Records the arrival of a verified chunk of `part`. `index` is the chunk's index in the call.
+    pub fn record_arrival(&mut self, now: Tick, wanted: &mut WantedChunks, part: &SourcePart, index: usize) {
+        wanted.is_missing[index] = false;
+        wanted.last_progress_at = now;
         let source = self.source(now, part.source);
-        let is_neighbour = part.source != SourceId::SERVER;
-        // The assumed pace of a neighbour counts as one chunk, because its first one includes a handshake.
-        let weight = (source.samples + u32::from(is_neighbour)).min(SAMPLES_MAX - 1);
-        source.pace = (source.pace * weight + now.since(source.since)) / (weight + 1);
-        source.samples = (source.samples + 1).min(SAMPLES_MAX);
-        source.since = now;
+        let is_peer = part.source != SourceId::SERVER;
+        // A peer's assumed pace counts as one sample, because its first chunk includes a handshake.
+        let weight = (source.samples + u32::from(is_peer)).min(MAX_SAMPLES - 1);
+        source.pace = (source.pace * weight + now.since(source.last_activity_at)) / (weight + 1);
+        source.samples = (source.samples + 1).min(MAX_SAMPLES);
+        source.last_activity_at = now;
         source.failures = 0;
-        let is_slow = is_neighbour && source.pace > NEIGHBOUR_PACE;
+        let is_slow = is_peer && source.pace > DEFAULT_PEER_PACE;
         self.slow_chunks = self.slow_chunks.saturating_add(u32::from(is_slow));
     }
 
-    /// Records the end of the request for `part`.
-    pub fn ended(&mut self, now: Tick, wanted: &mut WantedChunks, part: &SourcePart, end: PartEnd) {
+    /// Records the outcome of the request for `part`.
+    pub fn record_outcome(
+        &mut self,
+        now: Tick,
+        wanted: &mut WantedChunks,
+        part: &SourcePart,
+        outcome: PartOutcome,
+    ) {
         let source = self.source(now, part.source);
-        source.parts = source.parts.saturating_sub(1);
-        if source.parts == 0 {
-            source.since = now;
+        source.parts_in_flight = source.parts_in_flight.saturating_sub(1);
+        if source.parts_in_flight == 0 {
+            source.last_activity_at = now;
         }
-        // The time for which it has kept the call waiting without a chunk.
-        let is_whole = part.chunks.iter().all(|at| !wanted.is_missing[*at]);
-        let silence = if is_whole { Duration::ZERO } else { now.since(wanted.moved_at) };
+        // Measure how long the source kept the call waiting without delivering a chunk.
+        let is_complete = part.chunks.iter().all(|index| !wanted.is_missing[*index]);
+        let silence = if is_complete { Duration::ZERO } else { now.since(wanted.last_progress_at) };
         if part.source != SourceId::SERVER {
-            wanted.lost += silence;
+            wanted.wasted += silence;
         }
         if silence > source.pace {
             source.pace = silence;
             source.samples = source.samples.max(1);
         }
-        match end {
-            // It may be asked again, with more time, if all others are even slower.
-            PartEnd::Abandoned if wanted.lost < LIMIT_MAX || part.limit.is_none() => return,
-            PartEnd::Answered => {}
-            // Its other parts fail for the same reason.
-            PartEnd::Failed | PartEnd::Abandoned if now < source.rests_until => {}
-            PartEnd::Failed | PartEnd::Abandoned => {
-                source.rests_until = now.after((REST * (1 << source.failures.min(8))).min(REST_MAX));
+        match outcome {
+            // The source may be retried with a longer timeout if all others are even slower.
+            PartOutcome::Abandoned if wanted.wasted < MAX_PART_TIMEOUT || part.timeout.is_none() => return,
+            PartOutcome::Complete => {}
+            // Already backing off. The source's other parts fail for the same reason.
+            PartOutcome::Failed | PartOutcome::Abandoned if now < source.backoff_until => {}
+            PartOutcome::Failed | PartOutcome::Abandoned => {
+                source.backoff_until =
+                    now.after((INITIAL_BACKOFF * (1 << source.failures.min(8))).min(MAX_BACKOFF));
                 source.failures = source.failures.saturating_add(1);
             }
-            PartEnd::Lied => source.rests_until = now.after(LIAR_REST),
+            PartOutcome::Corrupt => source.backoff_until = now.after(CORRUPT_PEER_BAN),
         }
-        let (_, may_have) = &mut wanted.offers[part.offer];
-        if end == PartEnd::Abandoned {
-            // Otherwise, many silent neighbours take turns: the first is back before the last has failed.
+        let (_, may_have) = &mut wanted.offers[part.offer_index];
+        if outcome == PartOutcome::Abandoned {
+            // Request nothing more from this peer in this call. Otherwise many unresponsive peers would take
+            // turns, because the first would be eligible again before the last has failed.
             may_have.fill(false);
         }
-        part.chunks.iter().for_each(|at| may_have[*at] = false);
+        part.chunks.iter().for_each(|index| may_have[*index] = false);
     }
 
-    /// Returns true if a source has failed or lied, and is left out for now.
-    pub fn is_resting(&self, now: Tick, id: SourceId) -> bool {
-        self.known.iter().any(|source| source.id == id && now < source.rests_until)
+    /// Returns true if a source is temporarily excluded after failing or sending corrupt data.
+    pub fn is_backing_off(&self, now: Tick, id: SourceId) -> bool {
+        self.tracked.iter().any(|source| source.id == id && now < source.backoff_until)
     }
 
-    /// Returns what is known of a source, without a measurement that is out of date.
+    /// Returns the statistics for a source, discarding stale measurements.
     fn source(&mut self, now: Tick, id: SourceId) -> &mut Source {
-        let pace = if id == SourceId::SERVER { SERVER_PACE } else { NEIGHBOUR_PACE };
-        let at = self.known.iter().position(|source| source.id == id).unwrap_or_else(|| {
-            let idle = self.known.iter().enumerate().filter(|(_, source)| source.parts == 0);
-            let oldest = idle.min_by_key(|(_, source)| source.since.max(source.rests_until));
-            if let Some((oldest, _)) = oldest.filter(|_| self.known.len() >= SOURCES_MAX) {
-                self.known.swap_remove(oldest);
+        let pace = if id == SourceId::SERVER { DEFAULT_SERVER_PACE } else { DEFAULT_PEER_PACE };
+        let index = self.tracked.iter().position(|source| source.id == id).unwrap_or_else(|| {
+            let idle = self.tracked.iter().enumerate().filter(|(_, source)| source.parts_in_flight == 0);
+            let oldest = idle.min_by_key(|(_, source)| source.last_activity_at.max(source.backoff_until));
+            if let Some((oldest, _)) = oldest.filter(|_| self.tracked.len() >= MAX_SOURCES) {
+                self.tracked.swap_remove(oldest);
             }
-            self.known.push(Source {
+            self.tracked.push(Source {
                 id,
                 pace,
                 samples: 0,
-                parts: 0,
-                since: now,
+                parts_in_flight: 0,
+                last_activity_at: now,
                 failures: 0,
-                rests_until: now,
+                backoff_until: now,
             });
-            self.known.len() - 1
+            self.tracked.len() - 1
         });
-        let source = &mut self.known[at];
-        if source.parts == 0 && now.since(source.since) > VALID + source.pace * TRIAL_FACTOR {
+        let source = &mut self.tracked[index];
+        if source.parts_in_flight == 0
+            && now.since(source.last_activity_at) > MEASUREMENT_TTL + source.pace * REPROBE_FACTOR
+        {
             source.pace = pace;
             source.samples = 0;
         }

@@ -1,20 +1,20 @@
-//! The classes of the queues: urgencies as small numbers. Class 0 is served first.
+//! Queue classes, which map each urgency to a small integer. Class 0 is served first.
 
 use super::messages::{Priority, Urgency};
 
-/// Reader, Readahead, ten priorities, Pin.
-pub(super) const CLASSES: usize = 13;
+/// The number of classes: Reader, Readahead, the ten priorities of user requests, and Pin.
+pub(super) const CLASS_COUNT: usize = 13;
 
 /// An urgency as the index of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Class(u8);
 
 impl Class {
-    /// Applications that are blocked in a read. They may use the call that bulk work leaves free.
+    /// Applications blocked in a read. This class may use the call slot that bulk work leaves free.
     pub(super) const READER: Class = Class(0);
     /// Chunks that applications will probably read next.
     pub(super) const READAHEAD: Class = Class(1);
-    const PIN: u8 = CLASSES as u8 - 1;
+    const PIN: u8 = CLASS_COUNT as u8 - 1;
 
     pub(super) fn from_urgency(urgency: Urgency) -> Self {
         Class(match urgency {
@@ -26,7 +26,7 @@ impl Class {
     }
 
     pub(super) fn from_index(index: usize) -> Self {
-        debug_assert!(index < CLASSES, "no queue has index {index}");
+        debug_assert!(index < CLASS_COUNT, "no queue has index {index}");
         Class(index as u8)
     }
 
@@ -47,7 +47,7 @@ impl Class {
 }
 
 #[test]
-fn classes_are_in_the_order_of_urgency() {
+fn classes_are_ordered_by_urgency() {
     let requested = |number| Urgency::Requested(Priority::new(number).expect("the priority is valid"));
     let order = [Urgency::Reader, Urgency::Readahead]
         .into_iter()

@@ -1,10 +1,11 @@
-//! The queued chunks, the requests in flight, and whether another one may start. `planner` has the jobs.
+//! Tracks queued chunks and in-flight requests, and decides when another request may start. Jobs are tracked
+//! in `planner`.
 
 use super::chunk::{Chunk, ChunkSlab, Stage};
 use super::class::Class;
-use super::concurrency_window::{ConcurrencyWindow, IN_FLIGHT_MAX};
+use super::concurrency_window::{ConcurrencyWindow, MAX_IN_FLIGHT};
 use super::messages::{ChunkRequest, JobId, PlannerAction, RequestId};
-use super::precedence::Precedence;
+use super::preemption::Preemption;
 use super::queue::Queues;
 use super::request_budget::RequestBudget;
 use super::server_backoff::{FailedRequest, ServerBackoff};
@@ -16,20 +17,20 @@ use std::time::Duration;
 /// Which requests may start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// All of them.
+    /// All requests may start.
     Open,
-    /// Only Readers: transfers are paused, but reads of applications go on.
-    Readers,
-    /// None: reads are paused, too, or the server cannot be reached.
-    Shut,
+    /// Only Reader requests may start: transfers are paused, but application reads continue.
+    ReadersOnly,
+    /// No requests may start: reads are paused too, or the server is unreachable.
+    Closed,
 }
 
 impl Admission {
     fn allows(self, class: Class) -> bool {
         match self {
             Admission::Open => true,
-            Admission::Readers => class == Class::READER,
-            Admission::Shut => false,
+            Admission::ReadersOnly => class == Class::READER,
+            Admission::Closed => false,
         }
     }
 }
@@ -42,20 +43,20 @@ pub(super) struct InFlight {
     reported_class: Class,
     /// The first request of the call that this one belongs to. The requests of a call are adjacent in
     /// `requests`.
-    with: RequestId,
-    /// The time at which the previous chunk of the same response had arrived.
-    since: Option<Tick>,
-    /// Its call has no limit on its size.
-    is_together: bool,
+    call_id: RequestId,
+    /// When the previous chunk of the same response arrived.
+    previous_arrival_at: Option<Tick>,
+    /// Whether the request belongs to a call with no size limit.
+    is_grouped: bool,
 }
 
-/// The call that was started last. It takes more chunks until a poll starts nothing, or an event comes.
+/// The most recently started call. It accepts more chunks until a poll starts nothing or an event arrives.
 struct OpenBatch {
-    with: RequestId,
+    call_id: RequestId,
     class: Class,
-    of: NodeId,
+    file: NodeId,
     chunks: usize,
-    is_together: bool,
+    is_grouped: bool,
 }
 
 /// The chunks that jobs want, and the requests for them.
@@ -63,14 +64,14 @@ pub(super) struct Dispatcher {
     pub(super) chunks: ChunkSlab,
     queues: Queues,
     /// Failed chunks, by the tick of their retry.
-    waits: BTreeSet<(Tick, u32)>,
-    /// The requests in flight, in at most [`IN_FLIGHT_MAX`] calls.
+    retries: BTreeSet<(Tick, u32)>,
+    /// The requests in flight, in at most [`MAX_IN_FLIGHT`] calls.
     requests: Vec<InFlight>,
     open_batch: Option<OpenBatch>,
     next_request: RequestId,
     window: ConcurrencyWindow,
     budget: RequestBudget,
-    precedence: Precedence,
+    preemption: Preemption,
     pub(super) server_backoff: ServerBackoff,
     admission: Admission,
 }
@@ -80,23 +81,23 @@ impl Dispatcher {
         Self {
             chunks: ChunkSlab::new(),
             queues: Queues::new(),
-            waits: BTreeSet::new(),
+            retries: BTreeSet::new(),
             requests: Vec::new(),
             open_batch: None,
             next_request: RequestId(1),
             window: ConcurrencyWindow::new(),
             budget: RequestBudget::new(),
-            precedence: Precedence::new(),
+            preemption: Preemption::new(),
             server_backoff: ServerBackoff::new(),
             admission: Admission::Open,
         }
     }
 
-    pub(super) fn waiting(&self) -> usize {
-        self.waits.len()
+    pub(super) fn waiting_count(&self) -> usize {
+        self.retries.len()
     }
 
-    /// Moves a chunk to `class`, unless it is in a higher one.
+    /// Moves a chunk to `class`, unless it is already in a more urgent class.
     pub(super) fn raise_class(
         &mut self,
         slot: u32,
@@ -104,7 +105,7 @@ impl Dispatcher {
         now: Tick,
         out: &mut VecDeque<PlannerAction>,
     ) {
-        let highest = self.chunks.at(slot).class.map_or(class, |old| old.min(class));
+        let highest = self.chunks.get(slot).class.map_or(class, |old| old.min(class));
         self.update_class(slot, Some(highest), now, out);
     }
 
@@ -116,79 +117,80 @@ impl Dispatcher {
         now: Tick,
         out: &mut VecDeque<PlannerAction>,
     ) {
-        let old = std::mem::replace(&mut self.chunks.at_mut(slot).class, class);
+        let old = std::mem::replace(&mut self.chunks.get_mut(slot).class, class);
         if old == class {
             return;
         }
-        // A program must not wait behind a whole file.
+        // A chunk that an application reads is taken out of its group, so that the application does not have
+        // to wait for a whole file.
         let is_read = class.is_some_and(|class| class <= Class::READAHEAD);
-        self.chunks.at_mut(slot).is_together &= class.is_some() && !is_read;
-        match (self.chunks.at(slot).stage, class) {
+        self.chunks.get_mut(slot).is_grouped &= class.is_some() && !is_read;
+        match (self.chunks.get(slot).stage, class) {
             (Stage::Idle, _) => self.queue(slot, Queues::push_back),
             (Stage::Queued, _) => {
                 self.queues.unlink(old.expect("a queued chunk has a class"), slot);
                 self.queue(slot, Queues::push_back);
             }
-            (Stage::Waiting(until), None) => {
-                self.waits.remove(&(until, slot));
-                self.chunks.at_mut(slot).stage = Stage::Idle;
+            (Stage::Waiting(due_at), None) => {
+                self.retries.remove(&(due_at, slot));
+                self.chunks.get_mut(slot).stage = Stage::Idle;
             }
-            (Stage::Waiting(until), Some(Class::READER)) => {
-                self.waits.remove(&(until, slot));
-                self.wait(slot, until.min(now.after(retry::URGENT_CEILING)));
+            (Stage::Waiting(due_at), Some(Class::READER)) => {
+                self.retries.remove(&(due_at, slot));
+                self.retry_at(slot, due_at.min(now.after(retry::MAX_URGENT_DELAY)));
             }
             (Stage::Waiting(_), Some(_)) => {}
-            // The rest of the file gets ordinary calls, so this happens once.
-            (Stage::InFlight, _) if is_read && self.is_in_gathered_call(slot) => {
+            // Abandon the grouped call. The rest of the file is then fetched with ordinary calls, so this
+            // happens only once.
+            (Stage::InFlight, _) if is_read && self.is_in_grouped_call(slot) => {
                 self.abandon_call_of(slot, out)
             }
-            // If readers left their calls to bulk work, all calls could become bulk work, and the next reader
-            // would find none free.
+            // If reader calls could be freely downgraded to bulk work, bulk work could occupy every slot and
+            // block the next reader.
             (Stage::InFlight, Some(class))
                 if self.admission.allows(class)
-                    && (class == Class::READER || self.bulk_in_flight() < IN_FLIGHT_MAX) => {}
+                    && (class == Class::READER || self.bulk_in_flight() < MAX_IN_FLIGHT) => {}
             (Stage::InFlight, Some(class)) if self.admission.allows(class) => self.abandon_call_of(slot, out),
             (Stage::InFlight, _) => self.abandon(slot, out),
         }
     }
 
     /// Stops adding chunks to the call that was started last.
-    pub(super) fn close(&mut self) {
+    pub(super) fn close_batch(&mut self) {
         self.open_batch = None;
     }
 
     /// Returns true if a request for a chunk of `job` is in flight.
     pub(super) fn is_active(&self, job: JobId) -> bool {
-        self.requests.iter().any(|flight| self.chunks.is_wanted(flight.slot, job))
+        self.requests.iter().any(|flight| self.chunks.is_wanted_by(flight.slot, job))
     }
 
     /// Returns the number of calls in flight.
     pub(super) fn calls_in_flight(&self) -> usize {
-        self.requests.chunk_by(|a, b| a.with == b.with).count()
+        self.requests.chunk_by(|a, b| a.call_id == b.call_id).count()
     }
 
     /// Changes which requests may start, and abandons those in flight that may not run any more.
     pub(super) fn set_admission(&mut self, admission: Admission, out: &mut VecDeque<PlannerAction>) {
         self.admission = admission;
-        let class = |slot| self.chunks.at(slot).class.expect("a chunk in flight has a class");
+        let class = |slot| self.chunks.get(slot).class.expect("a chunk in flight has a class");
         let stopped: Vec<u32> = self
             .requests
             .iter()
             .map(|flight| flight.slot)
             .filter(|slot| !admission.allows(class(*slot)))
             .collect();
-        // In reverse order of start, because each one goes to the front of its queue: this restores their
-        // order.
+        // Each chunk goes to the front of its queue, so iterating in reverse restores the original order.
         stopped.into_iter().rev().for_each(|slot| self.abandon(slot, out));
     }
 
     /// Removes a chunk in any state.
     pub(super) fn remove(&mut self, slot: u32, out: &mut VecDeque<PlannerAction>) -> Chunk {
-        let chunk = self.chunks.at(slot);
+        let chunk = self.chunks.get(slot);
         match chunk.stage {
             Stage::Idle => {}
             Stage::Queued => self.queues.unlink(chunk.class.expect("a queued chunk has a class"), slot),
-            Stage::Waiting(until) => _ = self.waits.remove(&(until, slot)),
+            Stage::Waiting(due_at) => _ = self.retries.remove(&(due_at, slot)),
             Stage::InFlight => {
                 if let Some(flight) = self.remove_request(|flight| flight.slot == slot) {
                     out.push_back(PlannerAction::Abandon(flight.request));
@@ -199,207 +201,216 @@ impl Dispatcher {
     }
 
     /// Removes and returns the chunk of `request`, which has arrived.
-    pub(super) fn arrived(&mut self, request: RequestId, now: Tick) -> Option<Chunk> {
+    pub(super) fn record_arrival(&mut self, request: RequestId, now: Tick) -> Option<Chunk> {
         let calls = self.calls_in_flight();
         let flight = self.remove_request(|flight| flight.request == request)?;
         let chunk = self.chunks.remove(flight.slot);
-        let took = flight.since.map(|since| now.since(since));
-        self.precedence.arrived(now, chunk.size_bytes, took, calls);
-        if let Some(next) = self.requests.iter_mut().find(|next| next.with == flight.with) {
-            next.since = Some(now);
+        let elapsed = flight.previous_arrival_at.map(|since| now.since(since));
+        self.preemption.record_arrival(now, chunk.size_bytes, elapsed, calls);
+        if let Some(next) = self.requests.iter_mut().find(|next| next.call_id == flight.call_id) {
+            next.previous_arrival_at = Some(now);
         }
         for other in &self.requests {
-            let other = self.chunks.at_mut(other.slot);
-            other.has_waited |= chunk.is_less_urgent_than(other);
+            let other = self.chunks.get_mut(other.slot);
+            other.was_overtaken |= chunk.is_less_urgent_than(other);
         }
-        self.window.arrived(now, chunk.size_bytes, calls);
-        self.budget.arrived(now, chunk.size_bytes);
+        self.window.record_arrival(now, chunk.size_bytes, calls);
+        self.budget.record_arrival(now, chunk.size_bytes);
         self.server_backoff.reset();
         Some(chunk)
     }
 
     /// Removes a request from those in flight. Its chunk stays marked as in flight.
-    pub(super) fn remove_request(&mut self, is_it: impl Fn(&InFlight) -> bool) -> Option<InFlight> {
-        let index = self.requests.iter().position(is_it)?;
+    pub(super) fn remove_request(&mut self, predicate: impl Fn(&InFlight) -> bool) -> Option<InFlight> {
+        let index = self.requests.iter().position(predicate)?;
         Some(self.requests.remove(index))
     }
 
-    /// Schedules the retry of a chunk that failed and whose request was removed. After a wrong body the wait
-    /// stays short: the server responds, so a longer wait would not relieve it.
-    pub(super) fn try_again(&mut self, slot: u32, now: Tick, jitter: u32, is_wrong: bool) {
-        let chunk = self.chunks.at_mut(slot);
+    /// Schedules a retry for a failed chunk whose request has been removed. The delay stays short after a
+    /// hash mismatch, because the server is responding and does not need relief.
+    pub(super) fn schedule_retry(&mut self, slot: u32, now: Tick, jitter: u32, is_hash_mismatch: bool) {
+        let chunk = self.chunks.get_mut(slot);
         chunk.failures = chunk.failures.saturating_add(1);
         let ceiling = match chunk.class {
-            _ if is_wrong => retry::BASE,
-            Some(Class::READER) => retry::URGENT_CEILING,
-            _ => retry::CEILING,
+            _ if is_hash_mismatch => retry::BASE_DELAY,
+            Some(Class::READER) => retry::MAX_URGENT_DELAY,
+            _ => retry::MAX_DELAY,
         };
-        let until = now.after(retry::delay(chunk.failures, ceiling, jitter));
-        self.wait(slot, until);
+        let due_at = now.after(retry::delay(chunk.failures, ceiling, jitter));
+        self.retry_at(slot, due_at);
     }
 
-    /// Records a server failure; `wait` is the Retry-After of the server. The window shrinks once for all
-    /// requests that were in flight together.
-    pub(super) fn server_failed(&mut self, id: RequestId, now: Tick, wait: Option<Duration>, jitter: u32) {
-        let failed = FailedRequest { id, next: self.next_request, retry_after: wait };
+    /// Records a server failure, along with the server's `Retry-After` delay, if any. The window shrinks only
+    /// once for all requests that were in flight together.
+    pub(super) fn record_server_failure(
+        &mut self,
+        id: RequestId,
+        now: Tick,
+        retry_after: Option<Duration>,
+        jitter: u32,
+    ) {
+        let failed = FailedRequest { id, next_id: self.next_request, retry_after };
         if self.server_backoff.record_failure(failed, now, jitter) {
             self.window.shrink(now);
         }
     }
 
     /// Moves the chunks whose retry is due at `now` to the front of their class.
-    pub(super) fn queue_due(&mut self, now: Tick) {
-        if self.waits.first().is_none_or(|(until, _)| *until > now) {
+    pub(super) fn queue_due_retries(&mut self, now: Tick) {
+        if self.retries.first().is_none_or(|(due_at, _)| *due_at > now) {
             return;
         }
-        let later = self.waits.split_off(&(Tick(now.0.saturating_add(1)), 0));
-        let due = std::mem::replace(&mut self.waits, later);
+        let later = self.retries.split_off(&(Tick(now.0.saturating_add(1)), 0));
+        let due = std::mem::replace(&mut self.retries, later);
         due.into_iter().rev().for_each(|(_, slot)| self.queue(slot, Queues::push_front));
     }
 
-    /// Abandons the less urgent chunks that would delay the next one, unless that may not start anyway.
-    pub(super) fn abandon_less_urgent(&mut self, now: Tick, out: &mut VecDeque<PlannerAction>) {
+    /// Abandons the less urgent chunks in flight that would delay the first queued chunk. Does nothing if
+    /// that chunk may not start yet anyway.
+    pub(super) fn preempt_less_urgent(&mut self, now: Tick, out: &mut VecDeque<PlannerAction>) {
         let Some((class, slot)) = self.queues.first() else { return };
         if !self.admission.allows(class) || self.server_backoff.resumes_at(class) > now {
             return;
         }
-        let cut_off = self.precedence.cut_off(self.chunks.at(slot), self.in_flight());
-        // In reverse order of start, as in `set_admission`.
-        for id in cut_off.iter().rev() {
+        let preempted = self.preemption.chunks_to_preempt(self.chunks.get(slot), self.in_flight());
+        // Abandon the latest request first, so that the queue keeps the original order, as in
+        // `set_admission`.
+        for id in preempted.iter().rev() {
             if let Some(slot) = self.chunks.slot(id) {
-                self.chunks.at_mut(slot).was_cut_off = true;
+                self.chunks.get_mut(slot).was_preempted = true;
                 self.abandon(slot, out);
             }
         }
     }
 
     /// Returns the next request, if one may start.
-    pub(super) fn start(&mut self, now: Tick, batch: usize) -> Option<ChunkRequest> {
+    pub(super) fn start(&mut self, now: Tick, batch_size: usize) -> Option<ChunkRequest> {
         let open_batch = self.open_batch.take();
         let (class, slot) = self.queues.first()?;
-        let of = self.chunks.at(slot).of;
-        // A single chunk can make its call fail. Requested alone, the others arrive.
-        let is_alone = self.chunks.at(slot).wrong_bodies > 0;
-        let is_together = self.chunks.at(slot).is_together;
-        let goes_with =
-            |call: &OpenBatch| (call.class, call.of, call.is_together) == (class, of, is_together);
-        let begun =
-            open_batch.filter(|call| !is_alone && goes_with(call) && (is_together || call.chunks < batch));
-        let may_start = match begun {
-            Some(_) if is_together => !self.has_to_wait(slot),
-            Some(_) => self.budget.extends_a_call(self.bytes_before(class)) && !self.has_to_wait(slot),
-            None => self.opens_at(class, slot)? <= now,
+        let file = self.chunks.get(slot).file;
+        // One bad chunk can fail a whole call. Requesting it alone lets the other chunks through.
+        let is_alone = self.chunks.get(slot).hash_mismatches > 0;
+        let is_grouped = self.chunks.get(slot).is_grouped;
+        let fits_call =
+            |call: &OpenBatch| (call.class, call.file, call.is_grouped) == (class, file, is_grouped);
+        let open_call = open_batch
+            .filter(|call| !is_alone && fits_call(call) && (is_grouped || call.chunks < batch_size));
+        let may_start = match open_call {
+            Some(_) if is_grouped => !self.must_wait(slot),
+            Some(_) => self.budget.can_extend_call(self.bytes_ahead_of(class)) && !self.must_wait(slot),
+            None => self.earliest_start(class, slot)? <= now,
         };
         if !may_start {
             return None;
         }
         if self.requests.is_empty() {
             self.budget.begin(now);
-            self.precedence.begin(now);
+            self.preemption.begin(now);
         }
         let id = self.next_request;
         self.next_request = RequestId(id.0 + 1);
-        let mut call = begun.unwrap_or(OpenBatch { with: id, class, of, chunks: 0, is_together });
+        let mut call = open_call.unwrap_or(OpenBatch { call_id: id, class, file, chunks: 0, is_grouped });
         call.chunks += 1;
-        let with = call.with;
+        let call_id = call.call_id;
         self.open_batch = Some(call).filter(|_| !is_alone);
         self.queues.unlink(class, slot);
-        let chunk = self.chunks.at_mut(slot);
+        let chunk = self.chunks.get_mut(slot);
         chunk.stage = Stage::InFlight;
-        chunk.has_waited = false;
-        chunk.is_together = false;
+        chunk.was_overtaken = false;
+        chunk.is_grouped = false;
         self.requests.push(InFlight {
             request: id,
             slot,
             reported_class: class,
-            with,
-            since: None,
-            is_together,
+            call_id,
+            previous_arrival_at: None,
+            is_grouped,
         });
-        Some(ChunkRequest { id, chunk: chunk.id, urgency: class.urgency(), of, with, is_together })
+        Some(ChunkRequest { id, chunk: chunk.id, urgency: class.urgency(), file, call_id, is_grouped })
     }
 
     /// Returns a request whose class has changed since it was last reported to the caller.
-    pub(super) fn unreported(&self) -> Option<(usize, Class)> {
+    pub(super) fn unreported_class_change(&self) -> Option<(usize, Class)> {
         self.requests.iter().enumerate().find_map(|(index, flight)| {
             self.chunks
-                .at(flight.slot)
+                .get(flight.slot)
                 .class
                 .filter(|class| *class != flight.reported_class)
                 .map(|class| (index, class))
         })
     }
 
-    /// Reports such a request to the caller.
+    /// Returns the action that reports the next unreported class change.
     pub(super) fn report_class(&mut self) -> Option<PlannerAction> {
-        let (index, class) = self.unreported()?;
+        let (index, class) = self.unreported_class_change()?;
         self.requests[index].reported_class = class;
         Some(PlannerAction::Reprioritize(self.requests[index].request, class.urgency()))
     }
 
     /// Returns when a request may start if no event comes first.
     pub(super) fn wake_at(&self) -> Option<Tick> {
-        let queued = self.queues.first().and_then(|(class, slot)| self.opens_at(class, slot));
+        let queued = self.queues.first().and_then(|(class, slot)| self.earliest_start(class, slot));
         let retried =
-            self.waits.first().map(|(until, _)| *until).filter(|_| self.admission != Admission::Shut);
+            self.retries.first().map(|(due_at, _)| *due_at).filter(|_| self.admission != Admission::Closed);
         [queued, retried].into_iter().flatten().min()
     }
 
-    /// Returns when a call for the first queued chunk may start; `None` if only an event can allow it. The
-    /// same condition holds up this chunk, which is in `slot`, and those after it.
-    fn opens_at(&self, class: Class, slot: u32) -> Option<Tick> {
+    /// Returns when a call for the first queued chunk, which is in `slot`, may start, or `None` if only an
+    /// event can unblock it. Whatever blocks this chunk also blocks those queued behind it.
+    fn earliest_start(&self, class: Class, slot: u32) -> Option<Tick> {
         let in_flight = self.calls_in_flight();
         let bulk = self.bulk_in_flight();
         let has_free_call = if class == Class::READER {
-            in_flight < self.window.size() || (in_flight == bulk && in_flight < IN_FLIGHT_MAX)
+            in_flight < self.window.size() || (in_flight == bulk && in_flight < MAX_IN_FLIGHT)
         } else {
             in_flight < self.window.size()
                 && bulk + 1 < self.window.size()
-                && self.budget.allows_a_call(self.bytes_before(class))
-                && !self.has_to_wait(slot)
+                && self.budget.can_start_call(self.bytes_ahead_of(class))
+                && !self.must_wait(slot)
         };
         (has_free_call && self.admission.allows(class)).then(|| self.server_backoff.resumes_at(class))
     }
 
-    /// Returns the bytes in flight that are at least as urgent as `class`. Readers wait for no others.
-    fn bytes_before(&self, class: Class) -> u64 {
+    /// Returns the bytes in flight that are at least as urgent as `class`. Always 0 for Readers, which never
+    /// wait for other chunks.
+    fn bytes_ahead_of(&self, class: Class) -> u64 {
         if class == Class::READER {
             return 0;
         }
-        let before = self.in_flight().filter(|chunk| chunk.class.is_some_and(|other| other <= class));
-        before.map(|chunk| u64::from(chunk.size_bytes)).sum()
+        let ahead = self.in_flight().filter(|chunk| chunk.class.is_some_and(|other| other <= class));
+        ahead.map(|chunk| u64::from(chunk.size_bytes)).sum()
     }
 
     /// Returns true if a chunk would delay more urgent ones.
-    fn has_to_wait(&self, slot: u32) -> bool {
-        self.precedence.has_to_wait(self.chunks.at(slot), self.in_flight())
+    fn must_wait(&self, slot: u32) -> bool {
+        self.preemption.must_wait(self.chunks.get(slot), self.in_flight())
     }
 
     /// Returns the chunks in flight, in the order in which they were requested.
     fn in_flight(&self) -> impl Iterator<Item = &Chunk> {
-        self.requests.iter().map(|flight| self.chunks.at(flight.slot))
+        self.requests.iter().map(|flight| self.chunks.get(flight.slot))
     }
 
     /// Returns the number of calls in flight with at least one chunk that no application waits for.
     fn bulk_in_flight(&self) -> usize {
-        let is_bulk = |flight: &InFlight| self.chunks.at(flight.slot).class != Some(Class::READER);
-        self.requests.chunk_by(|a, b| a.with == b.with).filter(|call| call.iter().any(is_bulk)).count()
+        let is_bulk = |flight: &InFlight| self.chunks.get(flight.slot).class != Some(Class::READER);
+        self.requests.chunk_by(|a, b| a.call_id == b.call_id).filter(|call| call.iter().any(is_bulk)).count()
     }
 
-    fn is_in_gathered_call(&self, slot: u32) -> bool {
-        self.requests.iter().any(|flight| flight.slot == slot && flight.is_together)
+    fn is_in_grouped_call(&self, slot: u32) -> bool {
+        self.requests.iter().any(|flight| flight.slot == slot && flight.is_grouped)
     }
 
     /// Abandons the call of the chunk in `slot`, with all its chunks.
     fn abandon_call_of(&mut self, slot: u32, out: &mut VecDeque<PlannerAction>) {
-        let with = self.requests.iter().find(|flight| flight.slot == slot).map(|flight| flight.with);
-        let together = self.requests.iter().filter(|flight| Some(flight.with) == with);
-        let slots: Vec<u32> = together.map(|flight| flight.slot).collect();
+        let call_id = self.requests.iter().find(|flight| flight.slot == slot).map(|flight| flight.call_id);
+        let call_requests = self.requests.iter().filter(|flight| Some(flight.call_id) == call_id);
+        let slots: Vec<u32> = call_requests.map(|flight| flight.slot).collect();
         slots.into_iter().rev().for_each(|slot| self.abandon(slot, out));
     }
 
     /// Puts the chunk of a request back at the front of its queue.
-    pub(super) fn put_back(&mut self, request: RequestId) {
+    pub(super) fn requeue(&mut self, request: RequestId) {
         if let Some(flight) = self.remove_request(|flight| flight.request == request) {
             self.queue(flight.slot, Queues::push_front);
         }
@@ -414,7 +425,7 @@ impl Dispatcher {
 
     /// Queues a chunk that is in no queue, or makes it idle if it has no class.
     fn queue(&mut self, slot: u32, push: impl Fn(&mut Queues, Class, u32)) {
-        let chunk = self.chunks.at_mut(slot);
+        let chunk = self.chunks.get_mut(slot);
         match chunk.class {
             None => chunk.stage = Stage::Idle,
             Some(class) => {
@@ -424,8 +435,8 @@ impl Dispatcher {
         }
     }
 
-    fn wait(&mut self, slot: u32, until: Tick) {
-        self.chunks.at_mut(slot).stage = Stage::Waiting(until);
-        self.waits.insert((until, slot));
+    fn retry_at(&mut self, slot: u32, due_at: Tick) {
+        self.chunks.get_mut(slot).stage = Stage::Waiting(due_at);
+        self.retries.insert((due_at, slot));
     }
 }

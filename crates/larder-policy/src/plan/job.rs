@@ -6,17 +6,17 @@ use crate::speed::Speed;
 use crate::{Amount, Tick, TransferProgress, TransferState};
 use std::time::Duration;
 
-/// A job that has not ended.
+/// An active job.
 pub(super) struct Job {
     pub(super) class: Class,
     pub(super) is_paused: bool,
-    /// The slots of the job's chunks, including those that have arrived since.
+    /// The slots of the job's chunks, including the slots of chunks that have already arrived.
     pub(super) slots: Vec<u32>,
     pub(super) done: Amount,
     pub(super) total: Amount,
     pub(super) deadline: Option<Tick>,
     pub(super) ttl: Option<Duration>,
-    pub(super) moved_at: Tick,
+    pub(super) last_progress_at: Tick,
     /// The tick under which the job is registered in the planner's timers.
     pub(super) timer: Option<Tick>,
     pub(super) speed: Speed,
@@ -24,24 +24,24 @@ pub(super) struct Job {
 
 impl Job {
     /// Returns the class in which the job's chunks are served; `None` while it is paused.
-    pub(super) fn served_as(&self, settings: &PlannerSettings) -> Option<Class> {
+    pub(super) fn effective_class(&self, settings: &PlannerSettings) -> Option<Class> {
         (!self.is_paused || self.ignores_pauses(settings)).then_some(self.class)
     }
 
     pub(super) fn ignores_pauses(&self, settings: &PlannerSettings) -> bool {
-        self.class == Class::READER && !settings.pause_holds_readers
+        self.class == Class::READER && !settings.pause_blocks_readers
     }
 
-    /// Gives a Reader without a deadline the default one, so that no application waits forever.
-    pub(super) fn wait_as_reader(&mut self, now: Tick, settings: &PlannerSettings) {
+    /// Gives a Reader job the default deadline if it has none, so that no application waits forever.
+    pub(super) fn apply_reader_deadline(&mut self, now: Tick, settings: &PlannerSettings) {
         if self.class == Class::READER {
-            self.deadline.get_or_insert(now.after(settings.reader_wait));
+            self.deadline.get_or_insert(now.after(settings.reader_timeout));
         }
     }
 
-    /// Returns when the job ends if it makes no progress until then.
-    pub(super) fn ends_at(&self) -> Option<Tick> {
-        let expires = self.ttl.map(|ttl| self.moved_at.after(ttl));
+    /// Returns when the job will time out or expire if it makes no further progress.
+    pub(super) fn times_out_at(&self) -> Option<Tick> {
+        let expires = self.ttl.map(|ttl| self.last_progress_at.after(ttl));
         [self.deadline, expires].into_iter().flatten().min()
     }
 
@@ -50,10 +50,10 @@ impl Job {
     }
 
     /// Counts a chunk that has arrived.
-    pub(super) fn arrived(&mut self, now: Tick, size_bytes: u32) {
+    pub(super) fn record_arrival(&mut self, now: Tick, size_bytes: u32) {
         self.done = self.done.plus(Amount { bytes: u64::from(size_bytes), chunks: 1 });
-        self.moved_at = now;
-        self.speed.moved(now, u64::from(size_bytes));
+        self.last_progress_at = now;
+        self.speed.record(now, u64::from(size_bytes));
     }
 
     pub(super) fn progress(&self, state: TransferState, now: Tick) -> TransferProgress {

@@ -4,7 +4,7 @@ use crate::{Amount, Tick, TransferScope};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use std::time::Duration;
 
-/// The id of a job, chosen by the caller. It may be reused once the job has ended.
+/// A job id, chosen by the caller. An id may be reused once its job has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId(pub u64);
 
@@ -54,56 +54,57 @@ pub struct TransferRequest {
     pub job: JobId,
     /// The urgency of the job.
     pub urgency: Urgency,
-    /// The file that contains the chunks. One call to a server asks for chunks of one file only.
-    pub of: NodeId,
-    /// The chunks to fetch, in order, with their sizes in bytes. Leave out chunks that are already there
-    /// and count them in `here`. Repeated chunks count once; holes are ignored.
+    /// The file that contains the chunks. Each call to the server covers a single file.
+    pub file: NodeId,
+    /// The chunks to fetch, in order, with their sizes in bytes. Omit chunks that are already stored locally,
+    /// and count them in `already_local` instead. Duplicates are fetched once, and holes are ignored.
     pub chunks: Vec<(ChunkId, u32)>,
-    /// The part that is already there. Progress starts from it.
-    pub here: Amount,
-    /// The job fails if it has not ended by then. A Reader without a deadline gets
-    /// [`PlannerSettings::reader_wait`].
+    /// The amount already stored locally, used as the initial progress.
+    pub already_local: Amount,
+    /// The job fails if it has not finished by this time. A Reader without a deadline gets
+    /// [`PlannerSettings::reader_timeout`].
     pub deadline: Option<Tick>,
-    /// The job expires if no chunk arrives for this time, even while it is paused.
+    /// The job expires if no chunk arrives for this long, even while it is paused.
     pub ttl: Option<Duration>,
 }
 
-/// An input of the planner.
+/// An input to the planner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlannerEvent {
     /// Adds a job.
     TransferRequest(TransferRequest),
-    /// Has the chunks of a new job requested in one call, however many they are, because their source is
-    /// near. That happens once: a chunk that is requested again gets an ordinary call. The call is
-    /// abandoned if a program wants one of its chunks.
-    Together(JobId),
+    /// Requests all chunks of a new job in a single call of unlimited size, because their source is nearby.
+    /// This applies only to the first attempt; retried chunks use ordinary calls. The call is abandoned if an
+    /// application needs one of its chunks.
+    Group(JobId),
     /// Changes the urgency of a job.
     Reprioritize(JobId, Urgency),
-    /// Starts nothing more in this scope and abandons its requests in flight. A job and the whole planner are
-    /// paused independently: resuming all does not resume a job that was paused on its own. An unknown id is
-    /// ignored, because the job may just have ended.
+    /// Stops starting requests in this scope and abandons those in flight. Jobs and the planner as a whole
+    /// are paused independently, so resuming everything does not resume an individually paused job. An
+    /// unknown id is ignored, because the job may have just finished.
     Pause(TransferScope<JobId>),
-    /// Ends the pause of this job, or of the whole planner.
+    /// Resumes a job or the whole planner.
     Resume(TransferScope<JobId>),
-    /// Ends a job. An unknown id is ignored, because the job may just have ended.
+    /// Cancels a job. An unknown id is ignored, because the job may have just finished.
     Cancel(JobId),
-    /// The chunk is verified and stored here.
+    /// The chunk was verified and stored locally.
     Arrived(RequestId),
-    /// The chunk is verified, but could not be stored, for this reason. Reads and read-ahead use it from
-    /// memory; the other jobs that want it fail.
+    /// The chunk was verified but could not be stored, for the given reason. Reads and readahead use it from
+    /// memory, and all other jobs that want it fail.
     NotStored(RequestId, ErrorKind),
-    /// The chunk is verified and stored here, although its request was abandoned.
+    /// The chunk was verified and stored locally, even though its request was abandoned.
     Stored(ChunkId),
     /// The request failed. The number is random jitter, from 0 to `u32::MAX`.
     Failed(RequestId, RequestFailure, u32),
-    /// The request was not answered, which is not a failure. Its chunk is requested again next.
-    Returned(RequestId),
-    /// The server cannot be reached, or must not be. Nothing starts until [`PlannerEvent::Online`].
+    /// The request got no response, but this does not count as a failure. The chunk returns to the front of
+    /// its queue.
+    Requeued(RequestId),
+    /// The server is unreachable or must not be contacted. No requests start until [`PlannerEvent::Online`].
     Offline,
-    /// The server can be reached again. All back-offs end at once.
+    /// The server is reachable again. All backoffs are reset immediately.
     Online,
     /// Replaces the settings.
-    Set(PlannerSettings),
+    SetSettings(PlannerSettings),
 }
 
 /// Why a request failed.
@@ -115,15 +116,16 @@ pub enum RequestFailure {
         /// The value of the server's Retry-After header.
         retry_after: Option<Duration>,
     },
-    /// The machine that has the chunk is away, while others may have the rest. Delays no other chunk, and is
-    /// retried without limit.
-    Absent,
-    /// The body does not match the chunk's hash, or the server found damage, perhaps at another chunk of the
-    /// call. Retried in a call of its own until it has happened
-    /// [`WRONG_BODIES_MAX`](super::WRONG_BODIES_MAX) times.
-    WrongBody,
-    /// A retry would not help: the chunk was refused or not found. The jobs that want it fail.
-    Refused(ErrorKind),
+    /// The machine that has this chunk is unreachable, but other chunks may still be available. Retried
+    /// indefinitely, without delaying other chunks.
+    HostUnreachable,
+    /// The data does not match the chunk's hash, or the server detected corruption, possibly in another chunk
+    /// of the call. The chunk is retried in a separate call until it has failed this way
+    /// [`MAX_HASH_MISMATCHES`](super::MAX_HASH_MISMATCHES) times.
+    HashMismatch,
+    /// A permanent failure: the request was rejected or the chunk was not found. All jobs that want the chunk
+    /// fail.
+    Rejected(ErrorKind),
 }
 
 /// An output of the planner, for the caller to carry out.
@@ -132,12 +134,12 @@ pub enum PlannerAction {
     /// Request this chunk, and report `Arrived` or `Failed`. The caller must enforce a timeout: a request
     /// that is never reported occupies its call forever.
     Start(ChunkRequest),
-    /// The urgency of a request in flight has changed. The throttle needs to know.
+    /// The urgency of a request in flight has changed. The caller must pass this on to the throttle.
     Reprioritize(RequestId, Urgency),
     /// Drop this request. The planner has already freed its call and ignores later events for it.
     Abandon(RequestId),
-    /// The job has ended, and the planner has forgotten it.
-    Ended(JobId, JobOutcome),
+    /// The job has finished and has been removed from the planner.
+    Finished(JobId, JobOutcome),
 }
 
 /// A request for one chunk.
@@ -150,41 +152,42 @@ pub struct ChunkRequest {
     /// The highest urgency among the jobs that want the chunk.
     pub urgency: Urgency,
     /// A file that contains the chunk.
-    pub of: NodeId,
-    /// The first request of the call that this one belongs to: itself, or an earlier request for the same
-    /// file. The call ends when each of its requests has been answered or abandoned.
-    pub with: RequestId,
-    /// True in the call for [`PlannerEvent::Together`].
-    pub is_together: bool,
+    pub file: NodeId,
+    /// Identifies the call that this request belongs to by the id of the call's first request, which is
+    /// either this request or an earlier one for the same file. A call is complete once all of its requests
+    /// have received a response or been abandoned.
+    pub call_id: RequestId,
+    /// Whether the request belongs to the call created by [`PlannerEvent::Group`].
+    pub is_grouped: bool,
 }
 
 /// The outcome of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobOutcome {
-    /// All chunks are there.
+    /// All chunks have arrived.
     Done,
-    /// The job was cancelled.
+    /// The job was canceled.
     Cancelled,
     /// The deadline passed.
     TimedOut,
     /// The job made no progress for its `ttl`.
     Expired,
-    /// A chunk arrived with wrong bytes too often.
+    /// A chunk failed verification too many times.
     Corrupt,
-    /// A chunk was refused, for this reason.
-    Refused(ErrorKind),
+    /// A chunk was rejected, for the given reason.
+    Rejected(ErrorKind),
 }
 
 impl JobOutcome {
     /// Returns the kind of error for callers that waited for the job; `None` for [`JobOutcome::Done`].
-    pub fn kind(self) -> Option<ErrorKind> {
+    pub fn error_kind(self) -> Option<ErrorKind> {
         match self {
             JobOutcome::Done => None,
             JobOutcome::Cancelled | JobOutcome::TimedOut | JobOutcome::Expired => {
                 Some(ErrorKind::Unavailable)
             }
             JobOutcome::Corrupt => Some(ErrorKind::Corrupt),
-            JobOutcome::Refused(kind) => Some(kind),
+            JobOutcome::Rejected(error_kind) => Some(error_kind),
         }
     }
 }
@@ -192,31 +195,32 @@ impl JobOutcome {
 /// Settings that a user can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlannerSettings {
-    /// True if a pause also stops reads of applications.
-    pub pause_holds_readers: bool,
-    /// The deadline of Readers that have none.
-    pub reader_wait: Duration,
-    /// The most chunks in one call. A call takes chunks of one file that are next to each other in the queue.
-    pub batch: usize,
+    /// Whether pausing also blocks application reads.
+    pub pause_blocks_readers: bool,
+    /// The default timeout for Reader jobs that have no deadline.
+    pub reader_timeout: Duration,
+    /// Maximum number of chunks per call. A call batches chunks of the same file that are adjacent in the
+    /// queue.
+    pub batch_size: usize,
 }
 
 impl Default for PlannerSettings {
     fn default() -> Self {
-        Self { pause_holds_readers: false, reader_wait: Duration::from_secs(30), batch: 1 }
+        Self { pause_blocks_readers: false, reader_timeout: Duration::from_secs(30), batch_size: 1 }
     }
 }
 
-/// Counts of the planner's contents, for status pages and for tests that check for leaks.
+/// Planner statistics, used by status pages and by tests that check for leaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Census {
-    /// Jobs that have not ended.
+pub struct PlannerStats {
+    /// The number of active jobs.
     pub jobs: usize,
     /// Chunks that any job wants, including those in flight.
     pub chunks: usize,
-    /// Chunks that wait for a retry.
+    /// Chunks waiting for a retry.
     pub waiting: usize,
     /// Calls in flight.
     pub in_flight: usize,
-    /// Bodies that did not match the chunk's hash, since the start.
-    pub wrong_bodies: u64,
+    /// The total number of hash mismatches since the planner was created.
+    pub hash_mismatches: u64,
 }

@@ -1,29 +1,31 @@
-//! The transfer planner: decides which chunk is fetched next, and how many requests run at once.
+//! The transfer planner, which decides which chunk to fetch next and how many requests run concurrently.
 //!
-//! A pure state machine, driven by larder-drive. The caller reports what happened with [`Planner::handle`],
-//! carries out the actions of [`Planner::poll`] until it returns `None`, and polls again at
-//! [`Planner::wake_at`] or after the next event. The planner does not limit bandwidth; the
-//! [`throttle`](crate::throttle) does.
+//! The planner is a pure state machine driven by `larder-drive`. The caller reports events with
+//! [`Planner::handle`], executes the actions from [`Planner::poll`] until it returns `None`, and polls again
+//! at [`Planner::wake_at`] or after the next event. Bandwidth is limited separately, by the
+//! [`rate_limit`](crate::rate_limit).
 //!
-//! A *job* asks for a list of chunks. A chunk that several jobs want is fetched once, in the highest
-//! class among them. The classes are, in order: Reader, Readahead, user requests by priority from 10 to 1,
-//! Pin. Within a class, chunks are served first come, first served; a job that is resumed or becomes more
-//! urgent goes to the end. The number of calls in flight is limited (`concurrency_window`), and bulk work
-//! always leaves one of them free for Readers.
+//! A *job* is a list of chunks to fetch. A chunk wanted by several jobs is fetched once, in the highest class
+//! among them. From highest to lowest, the classes are Reader, Readahead, user requests with priority 10 down
+//! to 1, and Pin. Each class is a FIFO queue, and a job that is resumed or promoted goes to the back. The
+//! number of calls in flight is limited (`concurrency_window`), and bulk work always leaves one slot free for
+//! Readers.
 //!
-//! A call asks for one chunk, or for several chunks of one file that are next to each other in the queue
-//! ([`PlannerSettings::batch`]). Each chunk of a call is started, answered and abandoned separately. No more
-//! is requested at once than arrives within about a second (`request_budget`). If that would delay a more
-//! urgent chunk over a slow connection, all but one of the less urgent chunks are abandoned (`precedence`).
+//! A *call* requests one chunk, or several chunks of one file that are adjacent in the queue
+//! ([`PlannerSettings::batch_size`]). Each chunk in a call is started, completed and abandoned individually.
+//! The bytes in flight are limited to about one second's worth (`request_budget`). If they would still delay
+//! a more urgent chunk on a slow connection, all but one of the less urgent chunks are abandoned
+//! (`preemption`).
 //!
-//! Failures are retried at two levels. The failed chunk has its own back-off. After a failure of the server
-//! or the network, all requests wait (`server_backoff`), because the next one would fail the same way. An
-//! application waits at most two seconds for either, unless a server's Retry-After is longer.
+//! Retries happen at two levels. Each failed chunk has its own backoff. In addition, a server or network
+//! failure delays all requests (`server_backoff`), because they would fail the same way. Neither backoff
+//! delays an application by more than two seconds, unless the server sends a longer `Retry-After`.
 //!
-//! Changes of this device are not pushed through the planner: the outbox keeps their order.
+//! Local changes are not uploaded through the planner. They go through the outbox, which preserves their
+//! order.
 //!
-//! The caller enforces the other bounds: it sets the timeout of each request, and it splits work of more than
-//! [`CHUNKS_MAX`] chunks into several jobs.
+//! The caller is responsible for setting a timeout on each request, and for splitting work of more than
+//! [`MAX_CHUNKS`] chunks into several jobs.
 
 mod chunk;
 mod class;
@@ -32,24 +34,24 @@ mod dispatcher;
 mod job;
 mod messages;
 mod planner;
-mod precedence;
+mod preemption;
 mod queue;
 mod request_budget;
 mod server_backoff;
 
-pub use concurrency_window::{IN_FLIGHT_MAX, IN_FLIGHT_MIN};
+pub use concurrency_window::{MAX_IN_FLIGHT, MIN_IN_FLIGHT};
 pub use messages::{
-    Census, ChunkRequest, JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, Priority,
+    ChunkRequest, JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, PlannerStats, Priority,
     RequestFailure, RequestId, TransferRequest, Urgency,
 };
 pub use planner::Planner;
 
-/// The most chunks wanted at a time: 256 GiB at their mean size, in about 170 MB of memory.
-pub const CHUNKS_MAX: usize = 1 << 20;
-/// The most jobs at a time.
-pub const JOBS_MAX: usize = 100_000;
-/// Extra jobs and chunks that applications may add beyond [`JOBS_MAX`] and [`CHUNKS_MAX`], so that a long
-/// queue of bulk work never causes a read to be refused.
-pub const URGENT_ROOM: usize = 1 << 16;
-/// The number of times that a chunk may arrive with wrong bytes before the jobs that want it fail.
-pub const WRONG_BODIES_MAX: u32 = 8;
+/// Maximum number of wanted chunks. This is 256 GiB at the mean chunk size, and takes about 170 MB of memory.
+pub const MAX_CHUNKS: usize = 1 << 20;
+/// Maximum number of active jobs.
+pub const MAX_JOBS: usize = 100_000;
+/// Headroom beyond [`MAX_JOBS`] and [`MAX_CHUNKS`] that is reserved for application reads, so that a long
+/// queue of bulk work never causes a read to be rejected.
+pub const URGENT_HEADROOM: usize = 1 << 16;
+/// The number of failed verifications of a chunk after which the jobs that want it fail.
+pub const MAX_HASH_MISMATCHES: u32 = 8;

@@ -1,14 +1,14 @@
-//! The planner: its jobs, and how events change them.
+//! The planner's job table and event handling.
 
 use super::chunk::Chunk;
 use super::class::Class;
 use super::dispatcher::{Admission, Dispatcher};
 use super::job::Job;
 use super::messages::{
-    Census, JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, RequestFailure, RequestId,
+    JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, PlannerStats, RequestFailure, RequestId,
     TransferRequest, Urgency,
 };
-use super::{CHUNKS_MAX, JOBS_MAX, URGENT_ROOM, WRONG_BODIES_MAX};
+use super::{MAX_CHUNKS, MAX_HASH_MISMATCHES, MAX_JOBS, URGENT_HEADROOM};
 use crate::speed::Speed;
 use crate::{Amount, Tick, TransferProgress, TransferScope, TransferState};
 use larder_core::{ChunkId, Error, ErrorKind, Result};
@@ -29,9 +29,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// let transfer = TransferRequest {
 ///     job: JobId(1),
 ///     urgency: Urgency::Reader,
-///     of: NodeId(7),
+///     file: NodeId(7),
 ///     chunks: vec![(ChunkId::from_body(b"hello"), 5)],
-///     here: Amount::default(),
+///     already_local: Amount::default(),
 ///     deadline: None,
 ///     ttl: None,
 /// };
@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 ///     match action {
 ///         // Fetch and store `request.chunk` here.
 ///         PlannerAction::Start(request) => planner.handle(now, PlannerEvent::Arrived(request.id))?,
-///         PlannerAction::Ended(job, outcome) => ended.push((job, outcome)),
+///         PlannerAction::Finished(job, outcome) => ended.push((job, outcome)),
 ///         PlannerAction::Reprioritize(..) | PlannerAction::Abandon(_) => {}
 ///     }
 /// }
@@ -55,13 +55,13 @@ pub struct Planner {
     /// The timeouts of the jobs.
     timers: BTreeSet<(Tick, JobId)>,
     dispatcher: Dispatcher,
-    /// Actions to return before anything new starts. Bounded by [`JOBS_MAX`] and the requests in flight: each
+    /// Actions to return before anything new starts. Bounded by [`MAX_JOBS`] and the requests in flight: each
     /// job ends once, and each request is abandoned at most once before a poll starts new ones.
-    out: VecDeque<PlannerAction>,
+    pending_actions: VecDeque<PlannerAction>,
     is_offline: bool,
     is_paused: bool,
-    wrong_bodies: u64,
-    /// The latest time that the caller has passed.
+    hash_mismatches: u64,
+    /// The latest time that the caller has passed in.
     now: Tick,
 }
 
@@ -73,35 +73,36 @@ impl Planner {
             jobs: BTreeMap::new(),
             timers: BTreeSet::new(),
             dispatcher: Dispatcher::new(),
-            out: VecDeque::new(),
+            pending_actions: VecDeque::new(),
             is_offline: false,
             is_paused: false,
-            wrong_bodies: 0,
+            hash_mismatches: 0,
             now: Tick(0),
         }
     }
 
-    /// Applies an event that happened at `now`. Takes time proportional to the number of chunks of the
-    /// affected jobs; constant time otherwise.
+    /// Applies an event that happened at `now`. Runs in time proportional to the number of chunks in the
+    /// affected jobs, or in constant time if there are none.
     ///
     /// # Errors
-    /// Only for [`PlannerEvent::TransferRequest`], which then changes nothing: `Exists` if a job with this id
-    /// is running; `Unavailable` if the planner is full. Offer the job again when another one has ended.
+    /// Only [`PlannerEvent::TransferRequest`] can fail, in which case nothing changes: `Exists` if a job with
+    /// this id is active, or `Unavailable` if the planner is full. Resubmit the job after another job has
+    /// finished.
     pub fn handle(&mut self, now: Tick, event: PlannerEvent) -> Result<()> {
         self.now = self.now.max(now);
-        self.dispatcher.close();
+        self.dispatcher.close_batch();
         match event {
-            PlannerEvent::TransferRequest(transfer) => return self.transfer(transfer),
-            PlannerEvent::Together(id) => self.gather(id),
+            PlannerEvent::TransferRequest(request) => return self.add_job(request),
+            PlannerEvent::Group(id) => self.group_chunks(id),
             PlannerEvent::Reprioritize(id, urgency) => self.reprioritize(id, urgency),
-            PlannerEvent::Pause(scope) => self.pause(scope, true),
-            PlannerEvent::Resume(scope) => self.pause(scope, false),
-            PlannerEvent::Cancel(id) => self.end(id, JobOutcome::Cancelled),
-            PlannerEvent::Arrived(request) => self.arrived(request, None),
-            PlannerEvent::NotStored(request, kind) => self.arrived(request, Some(kind)),
-            PlannerEvent::Stored(chunk) => self.stored(&chunk),
-            PlannerEvent::Failed(request, failure, jitter) => self.failed(request, failure, jitter),
-            PlannerEvent::Returned(request) => self.dispatcher.put_back(request),
+            PlannerEvent::Pause(scope) => self.set_paused(scope, true),
+            PlannerEvent::Resume(scope) => self.set_paused(scope, false),
+            PlannerEvent::Cancel(id) => self.finish_job(id, JobOutcome::Cancelled),
+            PlannerEvent::Arrived(request) => self.on_arrived(request, None),
+            PlannerEvent::NotStored(request, kind) => self.on_arrived(request, Some(kind)),
+            PlannerEvent::Stored(chunk) => self.on_stored(&chunk),
+            PlannerEvent::Failed(request, failure, jitter) => self.on_failed(request, failure, jitter),
+            PlannerEvent::Requeued(request) => self.dispatcher.requeue(request),
             PlannerEvent::Offline => {
                 self.is_offline = true;
                 self.update_admission();
@@ -109,10 +110,10 @@ impl Planner {
             PlannerEvent::Online => {
                 self.is_offline = false;
                 self.dispatcher.server_backoff.reset();
-                self.dispatcher.queue_due(Tick(u64::MAX));
+                self.dispatcher.queue_due_retries(Tick(u64::MAX));
                 self.update_admission();
             }
-            PlannerEvent::Set(settings) => self.set(settings),
+            PlannerEvent::SetSettings(settings) => self.set_settings(settings),
         }
         Ok(())
     }
@@ -121,23 +122,24 @@ impl Planner {
     /// jobs that time out and retries that are due.
     pub fn poll(&mut self, now: Tick) -> Option<PlannerAction> {
         self.now = self.now.max(now);
-        self.end_overdue();
-        if let Some(action) = self.out.pop_front() {
+        self.expire_overdue_jobs();
+        if let Some(action) = self.pending_actions.pop_front() {
             return Some(action);
         }
-        self.dispatcher.queue_due(self.now);
+        self.dispatcher.queue_due_retries(self.now);
         if let Some(action) = self.dispatcher.report_class() {
             return Some(action);
         }
-        self.dispatcher.abandon_less_urgent(self.now, &mut self.out);
-        let abandoned = self.out.pop_front();
-        abandoned.or_else(|| self.dispatcher.start(self.now, self.settings.batch).map(PlannerAction::Start))
+        self.dispatcher.preempt_less_urgent(self.now, &mut self.pending_actions);
+        let abandoned = self.pending_actions.pop_front();
+        abandoned
+            .or_else(|| self.dispatcher.start(self.now, self.settings.batch_size).map(PlannerAction::Start))
     }
 
-    /// Returns when to poll again if no event comes first; `None` if only an event can lead to new actions.
-    /// After a poll that returned `None`, the result is later than that poll.
+    /// Returns when to poll again if no event comes first, or `None` if only an event can lead to new
+    /// actions. After a poll that returned `None`, the result is always later than the time of that poll.
     pub fn wake_at(&self) -> Option<Tick> {
-        if !self.out.is_empty() || self.dispatcher.unreported().is_some() {
+        if !self.pending_actions.is_empty() || self.dispatcher.unreported_class_change().is_some() {
             return Some(self.now);
         }
         let timer = self.timers.first().map(|(at, _)| *at);
@@ -145,7 +147,7 @@ impl Planner {
         Some(earliest.max(self.now))
     }
 
-    /// Returns the progress of a job at `now`; `None` once it has ended.
+    /// Returns the progress of a job at `now`, or `None` once the job has finished.
     pub fn progress(&self, id: JobId, now: Tick) -> Option<TransferProgress> {
         let job = self.jobs.get(&id)?;
         let state = if (job.is_paused || self.is_paused) && !job.ignores_pauses(&self.settings) {
@@ -159,26 +161,26 @@ impl Planner {
     }
 
     /// Returns counts of jobs, chunks and calls.
-    pub fn census(&self) -> Census {
-        Census {
+    pub fn stats(&self) -> PlannerStats {
+        PlannerStats {
             jobs: self.jobs.len(),
             chunks: self.dispatcher.chunks.len(),
-            waiting: self.dispatcher.waiting(),
+            waiting: self.dispatcher.waiting_count(),
             in_flight: self.dispatcher.calls_in_flight(),
-            wrong_bodies: self.wrong_bodies,
+            hash_mismatches: self.hash_mismatches,
         }
     }
 
-    fn transfer(&mut self, transfer: TransferRequest) -> Result<()> {
-        let TransferRequest { job: id, urgency, of, chunks, here, deadline, ttl } = transfer;
+    fn add_job(&mut self, transfer: TransferRequest) -> Result<()> {
+        let TransferRequest { job: id, urgency, file, chunks, already_local, deadline, ttl } = transfer;
         if self.jobs.contains_key(&id) {
             return Err(Error::exists(format!("transfer {} already exists", id.0)));
         }
         let is_bulk = matches!(urgency, Urgency::Requested(_) | Urgency::Pin);
-        let room = if is_bulk { 0 } else { URGENT_ROOM };
+        let headroom = if is_bulk { 0 } else { URGENT_HEADROOM };
         let dispatcher = &mut self.dispatcher;
-        if self.jobs.len() + self.out.len() >= JOBS_MAX + room
-            || dispatcher.chunks.len() + chunks.len() > CHUNKS_MAX + room
+        if self.jobs.len() + self.pending_actions.len() >= MAX_JOBS + headroom
+            || dispatcher.chunks.len() + chunks.len() > MAX_CHUNKS + headroom
         {
             return Err(Error::unavailable("too many transfers are queued"));
         }
@@ -186,19 +188,19 @@ impl Planner {
             class: Class::from_urgency(urgency),
             is_paused: false,
             slots: Vec::with_capacity(chunks.len()),
-            done: here,
-            total: here,
+            done: already_local,
+            total: already_local,
             deadline,
             ttl,
-            moved_at: self.now,
+            last_progress_at: self.now,
             timer: None,
             speed: Speed::default(),
         };
-        job.wait_as_reader(self.now, &self.settings);
+        job.apply_reader_deadline(self.now, &self.settings);
         for (chunk, size_bytes) in chunks.into_iter().filter(|(chunk, _)| !chunk.is_hole()) {
-            if let Some(slot) = dispatcher.chunks.want(chunk, size_bytes, of, id) {
-                dispatcher.raise_class(slot, job.class, self.now, &mut self.out);
-                let size_bytes = u64::from(dispatcher.chunks.at(slot).size_bytes);
+            if let Some(slot) = dispatcher.chunks.add_job(chunk, size_bytes, file, id) {
+                dispatcher.raise_class(slot, job.class, self.now, &mut self.pending_actions);
+                let size_bytes = u64::from(dispatcher.chunks.get(slot).size_bytes);
                 job.total = job.total.plus(Amount { bytes: size_bytes, chunks: 1 });
                 job.slots.push(slot);
             }
@@ -206,19 +208,19 @@ impl Planner {
         let is_done = job.is_done();
         self.jobs.insert(id, job);
         if is_done {
-            self.end(id, JobOutcome::Done);
+            self.finish_job(id, JobOutcome::Done);
         } else {
             self.set_timer(id);
         }
         Ok(())
     }
 
-    fn gather(&mut self, id: JobId) {
+    fn group_chunks(&mut self, id: JobId) {
         let chunks = &mut self.dispatcher.chunks;
         for slot in self.jobs.get(&id).map_or(&[][..], |job| &job.slots) {
-            // Those of other jobs keep their place.
-            if chunks.is_wanted(*slot, id) && chunks.at(*slot).wanted_by.jobs().len() == 1 {
-                chunks.at_mut(*slot).is_together = true;
+            // Chunks shared with other jobs keep their place in the queue.
+            if chunks.is_wanted_by(*slot, id) && chunks.get(*slot).wanted_by.jobs().len() == 1 {
+                chunks.get_mut(*slot).is_grouped = true;
             }
         }
     }
@@ -226,12 +228,12 @@ impl Planner {
     fn reprioritize(&mut self, id: JobId, urgency: Urgency) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         job.class = Class::from_urgency(urgency);
-        job.wait_as_reader(self.now, &self.settings);
+        job.apply_reader_deadline(self.now, &self.settings);
         self.set_timer(id);
         self.update_class(id);
     }
 
-    fn pause(&mut self, scope: TransferScope<JobId>, is_paused: bool) {
+    fn set_paused(&mut self, scope: TransferScope<JobId>, is_paused: bool) {
         match scope {
             TransferScope::Only(id) => {
                 let Some(job) = self.jobs.get_mut(&id) else { return };
@@ -244,7 +246,7 @@ impl Planner {
         self.update_admission();
     }
 
-    fn set(&mut self, settings: PlannerSettings) {
+    fn set_settings(&mut self, settings: PlannerSettings) {
         self.settings = settings;
         let paused: Vec<JobId> =
             self.jobs.iter().filter(|(_, job)| job.is_paused).map(|(id, _)| *id).collect();
@@ -252,67 +254,74 @@ impl Planner {
         self.update_admission();
     }
 
-    /// Handles a chunk that has arrived. `unstored` is the reason if it could not be stored.
-    fn arrived(&mut self, request: RequestId, unstored: Option<ErrorKind>) {
-        if let Some(chunk) = self.dispatcher.arrived(request, self.now) {
-            self.count(&chunk, unstored);
+    /// Handles a chunk that has arrived. `store_error` is the reason if it could not be stored.
+    fn on_arrived(&mut self, request: RequestId, store_error: Option<ErrorKind>) {
+        if let Some(chunk) = self.dispatcher.record_arrival(request, self.now) {
+            self.credit_jobs(&chunk, store_error);
         }
     }
 
-    /// Handles a chunk that is here although it was not requested, or is requested again.
-    fn stored(&mut self, id: &ChunkId) {
+    /// Handles a chunk that was stored by an abandoned request. If a newer request for the chunk is in
+    /// flight, that request is abandoned too.
+    fn on_stored(&mut self, id: &ChunkId) {
         if let Some(slot) = self.dispatcher.chunks.slot(id) {
-            let chunk = self.dispatcher.remove(slot, &mut self.out);
-            self.count(&chunk, None);
+            let chunk = self.dispatcher.remove(slot, &mut self.pending_actions);
+            self.credit_jobs(&chunk, None);
         }
     }
 
-    /// Counts a chunk for the jobs that want it. `unstored` is the reason if it could not be stored.
-    fn count(&mut self, chunk: &Chunk, unstored: Option<ErrorKind>) {
+    /// Adds an arrived chunk to the progress of the jobs that want it. `store_error` is the reason if it
+    /// could not be stored.
+    fn credit_jobs(&mut self, chunk: &Chunk, store_error: Option<ErrorKind>) {
         for id in chunk.wanted_by.jobs().iter().copied() {
             let Some(job) = self.jobs.get_mut(&id) else { continue };
             let needs_storage = matches!(job.class.urgency(), Urgency::Requested(_) | Urgency::Pin);
-            if let Some(kind) = unstored.filter(|_| needs_storage) {
-                self.end(id, JobOutcome::Refused(kind));
+            if let Some(kind) = store_error.filter(|_| needs_storage) {
+                self.finish_job(id, JobOutcome::Rejected(kind));
                 continue;
             }
-            job.arrived(self.now, chunk.size_bytes);
+            job.record_arrival(self.now, chunk.size_bytes);
             if job.is_done() {
-                self.end(id, JobOutcome::Done);
+                self.finish_job(id, JobOutcome::Done);
             } else {
                 self.set_timer(id);
             }
         }
     }
 
-    fn failed(&mut self, request: RequestId, failure: RequestFailure, jitter: u32) {
+    fn on_failed(&mut self, request: RequestId, failure: RequestFailure, jitter: u32) {
         let dispatcher = &mut self.dispatcher;
         let Some(flight) = dispatcher.remove_request(|flight| flight.request == request) else { return };
         let outcome = match failure {
             RequestFailure::Unavailable { retry_after } => {
-                dispatcher.server_failed(request, self.now, retry_after, jitter);
+                dispatcher.record_server_failure(request, self.now, retry_after, jitter);
                 None
             }
-            RequestFailure::Absent => None,
-            RequestFailure::WrongBody => {
-                self.wrong_bodies += 1;
-                let chunk = dispatcher.chunks.at_mut(flight.slot);
-                chunk.wrong_bodies += 1;
-                (chunk.wrong_bodies >= WRONG_BODIES_MAX).then_some(JobOutcome::Corrupt)
+            RequestFailure::HostUnreachable => None,
+            RequestFailure::HashMismatch => {
+                self.hash_mismatches += 1;
+                let chunk = dispatcher.chunks.get_mut(flight.slot);
+                chunk.hash_mismatches += 1;
+                (chunk.hash_mismatches >= MAX_HASH_MISMATCHES).then_some(JobOutcome::Corrupt)
             }
-            RequestFailure::Refused(kind) => Some(JobOutcome::Refused(kind)),
+            RequestFailure::Rejected(kind) => Some(JobOutcome::Rejected(kind)),
         };
         match outcome {
-            None => dispatcher.try_again(flight.slot, self.now, jitter, failure == RequestFailure::WrongBody),
+            None => dispatcher.schedule_retry(
+                flight.slot,
+                self.now,
+                jitter,
+                failure == RequestFailure::HashMismatch,
+            ),
             Some(outcome) => {
-                let chunk = dispatcher.remove(flight.slot, &mut self.out);
-                chunk.wanted_by.jobs().iter().for_each(|id| self.end(*id, outcome));
+                let chunk = dispatcher.remove(flight.slot, &mut self.pending_actions);
+                chunk.wanted_by.jobs().iter().for_each(|id| self.finish_job(*id, outcome));
             }
         }
     }
 
     /// Ends a job and removes the chunks that no other job wants.
-    fn end(&mut self, id: JobId, outcome: JobOutcome) {
+    fn finish_job(&mut self, id: JobId, outcome: JobOutcome) {
         let Some(job) = self.jobs.remove(&id) else { return };
         if let Some(timer) = job.timer {
             self.timers.remove(&(timer, id));
@@ -320,18 +329,18 @@ impl Planner {
         if !job.is_done() {
             let dispatcher = &mut self.dispatcher;
             for slot in job.slots {
-                if !dispatcher.chunks.is_wanted(slot, id) {
+                if !dispatcher.chunks.is_wanted_by(slot, id) {
                     continue;
                 }
-                if dispatcher.chunks.unwant(slot, id) {
-                    dispatcher.remove(slot, &mut self.out);
+                if dispatcher.chunks.remove_job(slot, id) {
+                    dispatcher.remove(slot, &mut self.pending_actions);
                 } else {
-                    let class = highest(dispatcher.chunks.at(slot), &self.jobs, &self.settings);
-                    dispatcher.update_class(slot, class, self.now, &mut self.out);
+                    let class = highest_class(dispatcher.chunks.get(slot), &self.jobs, &self.settings);
+                    dispatcher.update_class(slot, class, self.now, &mut self.pending_actions);
                 }
             }
         }
-        self.out.push_back(PlannerAction::Ended(id, outcome));
+        self.pending_actions.push_back(PlannerAction::Finished(id, outcome));
     }
 
     /// Updates the class of each chunk of a job.
@@ -339,45 +348,45 @@ impl Planner {
         let Some(job) = self.jobs.get(&id) else { return };
         let dispatcher = &mut self.dispatcher;
         for slot in job.slots.iter().copied() {
-            if dispatcher.chunks.is_wanted(slot, id) {
-                let class = highest(dispatcher.chunks.at(slot), &self.jobs, &self.settings);
-                dispatcher.update_class(slot, class, self.now, &mut self.out);
+            if dispatcher.chunks.is_wanted_by(slot, id) {
+                let class = highest_class(dispatcher.chunks.get(slot), &self.jobs, &self.settings);
+                dispatcher.update_class(slot, class, self.now, &mut self.pending_actions);
             }
         }
     }
 
-    fn end_overdue(&mut self) {
+    fn expire_overdue_jobs(&mut self) {
         while self.timers.first().is_some_and(|(at, _)| *at <= self.now) {
             let Some((_, id)) = self.timers.pop_first() else { return };
             let deadline = self.jobs.get(&id).and_then(|job| job.deadline);
-            let is_late = deadline.is_some_and(|deadline| deadline <= self.now);
-            self.end(id, if is_late { JobOutcome::TimedOut } else { JobOutcome::Expired });
+            let is_past_deadline = deadline.is_some_and(|deadline| deadline <= self.now);
+            self.finish_job(id, if is_past_deadline { JobOutcome::TimedOut } else { JobOutcome::Expired });
         }
     }
 
     fn set_timer(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let ends_at = job.ends_at();
-        if let Some(old) = job.timer.filter(|old| Some(*old) != ends_at) {
+        let times_out_at = job.times_out_at();
+        if let Some(old) = job.timer.filter(|old| Some(*old) != times_out_at) {
             self.timers.remove(&(old, id));
         }
-        job.timer = ends_at;
-        self.timers.extend(ends_at.map(|at| (at, id)));
+        job.timer = times_out_at;
+        self.timers.extend(times_out_at.map(|at| (at, id)));
     }
 
     fn update_admission(&mut self) {
-        let admission = match (self.is_paused, self.settings.pause_holds_readers) {
-            _ if self.is_offline => Admission::Shut,
+        let admission = match (self.is_paused, self.settings.pause_blocks_readers) {
+            _ if self.is_offline => Admission::Closed,
             (false, _) => Admission::Open,
-            (true, false) => Admission::Readers,
-            (true, true) => Admission::Shut,
+            (true, false) => Admission::ReadersOnly,
+            (true, true) => Admission::Closed,
         };
-        self.dispatcher.set_admission(admission, &mut self.out);
+        self.dispatcher.set_admission(admission, &mut self.pending_actions);
     }
 }
 
 /// Returns the highest class among the jobs that want the chunk and are not paused.
-fn highest(chunk: &Chunk, jobs: &BTreeMap<JobId, Job>, settings: &PlannerSettings) -> Option<Class> {
+fn highest_class(chunk: &Chunk, jobs: &BTreeMap<JobId, Job>, settings: &PlannerSettings) -> Option<Class> {
     let jobs = chunk.wanted_by.jobs().iter().filter_map(|id| jobs.get(id));
-    jobs.filter_map(|job| job.served_as(settings)).min()
+    jobs.filter_map(|job| job.effective_class(settings)).min()
 }

@@ -3,15 +3,15 @@
 //! A chunk is in at most one list. Taking the first chunk, removing one from the middle and moving one to
 //! another list take constant time, and no stale entries remain that would have to be skipped.
 
-use super::class::{CLASSES, Class};
+use super::class::{CLASS_COUNT, Class};
 
-/// No neighbour.
+/// Marks the end of a list.
 const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Copy)]
 struct Link {
-    before: u32,
-    behind: u32,
+    prev: u32,
+    next: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -20,27 +20,28 @@ struct Ends {
     last: u32,
 }
 
-/// The slots of queued chunks, by class. Bounded by the table of chunks ([`super::CHUNKS_MAX`]).
+/// The slots of queued chunks, by class. Its size is bounded by the size of the chunk table
+/// ([`super::MAX_CHUNKS`]).
 pub(super) struct Queues {
     links: Vec<Link>,
-    ends: [Ends; CLASSES],
+    ends: [Ends; CLASS_COUNT],
     /// One bit for each class whose list is not empty.
     occupied: u16,
 }
 
 impl Queues {
     pub(super) fn new() -> Self {
-        Self { links: Vec::new(), ends: [Ends { first: NONE, last: NONE }; CLASSES], occupied: 0 }
+        Self { links: Vec::new(), ends: [Ends { first: NONE, last: NONE }; CLASS_COUNT], occupied: 0 }
     }
 
-    /// Returns the first slot of the highest class that has any.
+    /// Returns the highest class whose queue is not empty, and the first slot in that queue.
     pub(super) fn first(&self) -> Option<(Class, u32)> {
-        let class = self.highest()?;
+        let class = self.highest_class()?;
         Some((class, self.ends[class.index()].first))
     }
 
-    /// Returns the highest class that has any slots.
-    pub(super) fn highest(&self) -> Option<Class> {
+    /// Returns the highest class whose queue is not empty.
+    pub(super) fn highest_class(&self) -> Option<Class> {
         (self.occupied != 0).then(|| Class::from_index(self.occupied.trailing_zeros() as usize))
     }
 
@@ -58,32 +59,32 @@ impl Queues {
 
     /// Removes `slot` from the list of `class`, which must contain it.
     pub(super) fn unlink(&mut self, class: Class, slot: u32) {
-        let Link { before, behind } = self.links[slot as usize];
-        self.connect(class, before, behind);
+        let Link { prev, next } = self.links[slot as usize];
+        self.connect(class, prev, next);
         if self.ends[class.index()].first == NONE {
             self.occupied &= !(1 << class.index());
         }
     }
 
-    fn insert(&mut self, class: Class, slot: u32, before: u32, behind: u32) {
+    fn insert(&mut self, class: Class, slot: u32, prev: u32, next: u32) {
         if self.links.len() <= slot as usize {
-            self.links.resize(slot as usize + 1, Link { before: NONE, behind: NONE });
+            self.links.resize(slot as usize + 1, Link { prev: NONE, next: NONE });
         }
-        self.connect(class, before, slot);
-        self.connect(class, slot, behind);
+        self.connect(class, prev, slot);
+        self.connect(class, slot, next);
         self.occupied |= 1 << class.index();
     }
 
-    /// Makes two slots neighbours in the list of `class`. [`NONE`] stands for an end of the list.
-    fn connect(&mut self, class: Class, before: u32, behind: u32) {
+    /// Links two slots in the list of `class`. [`NONE`] stands for either end of the list.
+    fn connect(&mut self, class: Class, prev: u32, next: u32) {
         let ends = &mut self.ends[class.index()];
-        match before {
-            NONE => ends.first = behind,
-            before => self.links[before as usize].behind = behind,
+        match prev {
+            NONE => ends.first = next,
+            prev => self.links[prev as usize].next = next,
         }
-        match behind {
-            NONE => ends.last = before,
-            behind => self.links[behind as usize].before = before,
+        match next {
+            NONE => ends.last = prev,
+            next => self.links[next as usize].prev = prev,
         }
     }
 }
@@ -114,19 +115,19 @@ mod tests {
         }
         queues.push_front(low, 9);
         assert_eq!(drain(&mut queues), [(3, 4), (3, 5), (12, 9), (12, 0), (12, 1), (12, 2), (12, 3)]);
-        assert_eq!(queues.highest(), None);
+        assert_eq!(queues.highest_class(), None);
     }
 
     #[test]
     fn removal_keeps_the_order_of_the_rest() {
-        for gone in 0..3 {
+        for removed in 0..3 {
             let mut queues = Queues::new();
             let class = Class::from_index(5);
             (0..3).for_each(|slot| queues.push_back(class, slot));
-            queues.unlink(class, gone);
-            queues.push_back(Class::READER, gone);
-            let rest = (0..3).filter(|slot| *slot != gone).map(|slot| (5, slot));
-            let expected: Vec<_> = [(0, gone)].into_iter().chain(rest).collect();
+            queues.unlink(class, removed);
+            queues.push_back(Class::READER, removed);
+            let rest = (0..3).filter(|slot| *slot != removed).map(|slot| (5, slot));
+            let expected: Vec<_> = [(0, removed)].into_iter().chain(rest).collect();
             assert_eq!(drain(&mut queues), expected);
         }
     }

@@ -1,164 +1,178 @@
-//! Decides when a cut is made, and which folders stay behind it.
+//! Decides when to take a cut, and which folders to hold back from it.
 //!
-//! All changes are sent together, as they are at one moment, once a folder in which something changed rests.
-//! So no other client sees an index without the files that it names, or a database without its journal. A
-//! folder rests if nothing has changed for as long as the changes had taken. A document that was saved once
-//! is sent at once, and a database that was in use for a minute [`REST_MAX`] later.
+//! A *cut* is a point-in-time snapshot of all pending changes, taken once a changed folder goes quiet.
+//! Sending changes as a cut means that other clients never see an index without the files it refers to, or a
+//! database without its journal. A folder is *quiet* once it has been idle for as long as its burst of
+//! changes lasted. A document saved once is therefore sent immediately, whereas a database that was busy for
+//! a minute is sent [`MAX_QUIET_PERIOD`] later.
 //!
-//! A folder in which files are still being replaced then stays behind. It waits longer each time, and the
-//! longer the larger its files are, up to [`BUSY_MAX`]. The contents in between are coalesced and never sent.
-//! But it goes along if the folder that rests may refer to its files: if all its changes are older, or if it
-//! has new or removed names.
+//! A folder whose files are still being overwritten is held back from the cut. Its delay grows with each
+//! round and with the size of its files, up to [`MAX_BUSY_DELAY`], and intermediate versions are coalesced
+//! and never sent. However, a busy folder is included if the quiet folder might refer to its files, which is
+//! the case if all of its changes are older, or if it has added or removed names.
 //!
-//! All other folders rest together, so that a copy or a build is not slowed down, and wait at most
-//! [`NEW_MAX`].
+//! All other folders share a single timer, so that a bulk copy or a build is not slowed down. They wait at
+//! most [`MAX_SHARED_DELAY`].
 
 use crate::Tick;
 use larder_core::{NodeId, OutboxStep, QueuedEntry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The time for which the caller lets changes gather before it reports them. They count as one change then.
-pub const GATHER: Duration = Duration::from_millis(100);
-/// The longest rest that is required before changes are sent.
-const REST_MAX: Duration = Duration::from_secs(10);
-/// A change after a longer pause than this is the first of others. People save documents less often.
-const PAUSE: Duration = Duration::from_secs(3);
-/// The shortest time for which changes wait that do not end. It doubles with each further time, up to
-/// [`NEW_MAX`].
-const BUSY_MIN: Duration = Duration::from_secs(5);
-/// Upload rate of a file that is always being changed. A database of 600 KB and more waits for [`BUSY_MAX`].
-const BYTES_PER_S: u64 = 2 << 10;
-/// The longest time for which the changes of a folder wait. 2,000 commits of a database take less, even with
-/// 100 ms each.
-const BUSY_MAX: Duration = Duration::from_secs(300);
-/// The same for folders in which no file is replaced.
-const NEW_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of folders that rest separately.
-const FOLDERS_MAX: usize = 1024;
+/// How long the caller batches changes before reporting them. A batch counts as a single change.
+pub const BATCH_WINDOW: Duration = Duration::from_millis(100);
+/// Maximum quiet period required before changes are sent.
+const MAX_QUIET_PERIOD: Duration = Duration::from_secs(10);
+/// A change after a longer gap than this starts a new burst. People save documents less often than this.
+const BURST_GAP: Duration = Duration::from_secs(3);
+/// Minimum delay for a folder that keeps changing. The delay doubles with each round, up to
+/// [`MAX_SHARED_DELAY`].
+const MIN_BUSY_DELAY: Duration = Duration::from_secs(5);
+/// The upload rate budgeted for a constantly changing file. A database of 600 KB or more waits for
+/// [`MAX_BUSY_DELAY`].
+const BUSY_BYTES_PER_S: u64 = 2 << 10;
+/// Maximum delay for a folder's changes. 2,000 database commits fit in this time, even at 100 ms each.
+const MAX_BUSY_DELAY: Duration = Duration::from_secs(300);
+/// Maximum delay for folders in which no file is overwritten.
+const MAX_SHARED_DELAY: Duration = Duration::from_secs(30);
+/// Maximum number of folders that are tracked individually.
+const MAX_FOLDERS: usize = 1024;
 
-/// A folder in which files are replaced, or `None` for all others.
+/// Identifies a folder in which files are being overwritten. `None` stands for all other folders, which are
+/// tracked together.
 type FolderKey = Option<NodeId>;
 
-/// Successive changes in a place.
+/// A burst of changes under one `FolderKey`.
 #[derive(Debug)]
-struct Changes {
-    first: Tick,
-    last: Tick,
-    /// The number of the last entry.
-    entry: u64,
-    /// When the first of those came that wait to be sent, if there are any.
-    waits_since: Option<Tick>,
-    /// The largest file among these.
-    bytes: u64,
+struct Burst {
+    first_change_at: Tick,
+    last_change_at: Tick,
+    /// The sequence number of the burst's last outbox entry.
+    last_entry: u64,
+    /// When the oldest unsent change was made, if there is one.
+    pending_since: Option<Tick>,
+    /// The size of the largest file among the unsent changes.
+    largest_file_bytes: u64,
 }
 
-impl Changes {
+impl Burst {
     fn new(now: Tick) -> Self {
-        Self { first: now, last: now, entry: 0, waits_since: None, bytes: 0 }
+        Self {
+            first_change_at: now,
+            last_change_at: now,
+            last_entry: 0,
+            pending_since: None,
+            largest_file_bytes: 0,
+        }
     }
 
     fn quiet_time(&self) -> Duration {
-        self.last.since(self.first).min(REST_MAX)
+        self.last_change_at.since(self.first_change_at).min(MAX_QUIET_PERIOD)
     }
 
     fn is_over(&self, now: Tick) -> bool {
-        now.since(self.last) > self.quiet_time().max(PAUSE)
+        now.since(self.last_change_at) > self.quiet_time().max(BURST_GAP)
     }
 
     fn add(&mut self, entry: &QueuedEntry, now: Tick) {
         if self.is_over(now) {
-            self.first = now;
+            self.first_change_at = now;
         }
-        (self.last, self.entry) = (now, entry.number);
-        if self.waits_since.is_none() {
-            (self.waits_since, self.bytes) = (Some(now), 0);
+        (self.last_change_at, self.last_entry) = (now, entry.number);
+        if self.pending_since.is_none() {
+            (self.pending_since, self.largest_file_bytes) = (Some(now), 0);
         }
-        self.bytes = entry.heads().map(|head| head.allocated_bytes).fold(self.bytes, u64::max);
+        self.largest_file_bytes =
+            entry.manifest_roots().map(|root| root.allocated_bytes).fold(self.largest_file_bytes, u64::max);
     }
 
-    /// Returns when those that wait are due.
-    fn due(&self, place: FolderKey) -> Option<Tick> {
-        let since = self.waits_since?;
-        let wait_max = if place.is_some() { BUSY_MAX } else { NEW_MAX };
-        let lasted = since.since(self.first).clamp(BUSY_MIN, NEW_MAX);
-        let wait = lasted.max(Duration::from_secs(self.bytes / BYTES_PER_S)).min(wait_max);
-        Some(self.last.after(self.quiet_time()).min(since.after(wait)))
+    /// Returns when the unsent changes are due.
+    fn due_at(&self, key: FolderKey) -> Option<Tick> {
+        let since = self.pending_since?;
+        let max_wait = if key.is_some() { MAX_BUSY_DELAY } else { MAX_SHARED_DELAY };
+        let burst_length = since.since(self.first_change_at).clamp(MIN_BUSY_DELAY, MAX_SHARED_DELAY);
+        let wait =
+            burst_length.max(Duration::from_secs(self.largest_file_bytes / BUSY_BYTES_PER_S)).min(max_wait);
+        Some(self.last_change_at.after(self.quiet_time()).min(since.after(wait)))
     }
 }
 
-/// The changes that are sent together, as they were at one moment.
+/// A consistent snapshot of changes that are sent together.
 #[derive(Debug, Default)]
 pub struct Cut {
-    /// Folders whose changes stay behind.
-    pub behind: BTreeSet<NodeId>,
-    /// The number of the first entry after it, once its entries are claimed.
+    /// Folders whose changes are held back from this cut.
+    pub held_back: BTreeSet<NodeId>,
+    /// The sequence number of the first entry after the cut. Set once the cut's entries have been claimed,
+    /// that is, taken from the outbox for sending.
     pub end: Option<u64>,
 }
 
-/// The folders in which something changes. The first cut has everything.
+/// Tracks change activity per folder. The first cut includes everything.
 #[derive(Default)]
 pub(super) struct Activity {
-    /// The number after that of the newest entry.
-    next: u64,
-    places: BTreeMap<FolderKey, Changes>,
+    /// The sequence number of the newest outbox entry, plus one.
+    next_entry: u64,
+    bursts: BTreeMap<FolderKey, Burst>,
     pub(super) cut: Cut,
     pub(super) is_cut_sent: bool,
 }
 
 impl Activity {
-    pub(super) fn queued(&mut self, now: Tick, entry: &QueuedEntry, folders: &[NodeId]) {
-        self.next = entry.number + 1;
+    pub(super) fn record_queued(&mut self, now: Tick, entry: &QueuedEntry, folders: &[NodeId]) {
+        self.next_entry = entry.number + 1;
         for key in folders.iter().copied().map(Some).chain(folders.is_empty().then_some(None)) {
-            if self.places.len() >= FOLDERS_MAX {
-                self.places.retain(|_, changes| changes.waits_since.is_some() || !changes.is_over(now));
+            if self.bursts.len() >= MAX_FOLDERS {
+                self.bursts.retain(|_, burst| burst.pending_since.is_some() || !burst.is_over(now));
             }
-            let has_room = self.places.len() < FOLDERS_MAX;
-            let is_known = self.places.get(&key).is_some_and(|changes| !changes.is_over(now));
-            let place = key.filter(|_| is_known || (replaces(entry) && has_room));
-            self.places.entry(place).or_insert_with(|| Changes::new(now)).add(entry, now);
+            let has_room = self.bursts.len() < MAX_FOLDERS;
+            let has_active_burst = self.bursts.get(&key).is_some_and(|burst| !burst.is_over(now));
+            let burst_key = key.filter(|_| has_active_burst || (overwrites_content(entry) && has_room));
+            self.bursts.entry(burst_key).or_insert_with(|| Burst::new(now)).add(entry, now);
         }
     }
 
-    /// Makes a cut if the last one is sent and a folder is due. Also does so if it `has_retries`, or if
-    /// nothing is known to wait.
-    pub(super) fn cut_due(&mut self, now: Tick, has_retries: bool) {
+    /// Takes a new cut if the previous cut has been sent and either a folder is due, `has_retries` is set, or
+    /// no changes are known to be waiting.
+    pub(super) fn cut_if_due(&mut self, now: Tick, has_retries: bool) {
         if !self.is_cut_sent || (!has_retries && self.wake_at().is_some_and(|at| at > now)) {
             return;
         }
-        let waiting = self.places.iter().filter_map(|(key, it)| Some((*key, it.entry, it.due(*key)?)));
+        let waiting =
+            self.bursts.iter().filter_map(|(key, burst)| Some((*key, burst.last_entry, burst.due_at(*key)?)));
         let (due, busy): (Vec<_>, Vec<_>) = waiting.partition(|(_, _, at)| *at <= now);
         let newest = due.iter().map(|(_, entry, _)| *entry).max();
-        let later = busy.into_iter().filter(|(_, entry, _)| Some(*entry) > newest);
-        self.begin(later.filter_map(|(folder, ..)| folder).collect());
+        let changed_later = busy.into_iter().filter(|(_, entry, _)| Some(*entry) > newest);
+        self.start_cut(changed_later.filter_map(|(folder, ..)| folder).collect());
     }
 
-    /// Makes a cut with everything, unless the present one has that.
+    /// Takes a cut that includes everything, unless the current cut already does.
     pub(super) fn cut_all(&mut self) {
-        if self.is_cut_sent || !self.cut.behind.is_empty() || self.cut.end.is_some_and(|end| end < self.next)
+        if self.is_cut_sent
+            || !self.cut.held_back.is_empty()
+            || self.cut.end.is_some_and(|end| end < self.next_entry)
         {
-            self.begin(BTreeSet::new());
+            self.start_cut(BTreeSet::new());
         }
     }
 
-    fn begin(&mut self, behind: BTreeSet<NodeId>) {
-        for (place, changes) in &mut self.places {
-            if place.is_none_or(|folder| !behind.contains(&folder)) {
-                changes.waits_since = None;
+    fn start_cut(&mut self, held_back: BTreeSet<NodeId>) {
+        for (key, burst) in &mut self.bursts {
+            if key.is_none_or(|folder| !held_back.contains(&folder)) {
+                burst.pending_since = None;
             }
         }
-        self.cut = Cut { behind, end: None };
+        self.cut = Cut { held_back, end: None };
         self.is_cut_sent = false;
     }
 
-    /// Returns when the next folder is due; `None` if none waits.
+    /// Returns when the next folder is due, or `None` if no folder has unsent changes.
     pub(super) fn wake_at(&self) -> Option<Tick> {
-        self.places.iter().filter_map(|(place, changes)| changes.due(*place)).min()
+        self.bursts.iter().filter_map(|(key, burst)| burst.due_at(*key)).min()
     }
 }
 
-/// Returns true if an entry replaces the content of a name.
-fn replaces(entry: &QueuedEntry) -> bool {
+/// Returns true if an entry overwrites the content at an existing name.
+fn overwrites_content(entry: &QueuedEntry) -> bool {
     entry.steps.iter().any(|step| {
         matches!(
             step,

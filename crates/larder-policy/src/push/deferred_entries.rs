@@ -1,5 +1,5 @@
-//! Decides which entries depend on earlier ones that wait. No entry overtakes an earlier one about the same
-//! name or node.
+//! Determines which entries depend on earlier deferred entries. An entry never overtakes an earlier entry
+//! that touches the same name or node.
 
 use larder_core::{Location, NodeId, OutboxStep, QueuedEntry, Removal};
 use std::collections::HashSet;
@@ -8,20 +8,20 @@ use std::collections::HashSet;
 #[derive(Clone, Debug, Default)]
 pub struct DeferredEntries {
     names: HashSet<Location>,
-    /// Nodes that they change.
-    subjects: HashSet<NodeId>,
-    /// Nodes whose attributes they set.
+    /// Nodes that the deferred entries modify.
+    modified_nodes: HashSet<NodeId>,
+    /// Nodes whose attributes the deferred entries set.
     attrs: HashSet<NodeId>,
-    /// Folders in which they change names.
+    /// Folders in which the deferred entries change names.
     folders: HashSet<NodeId>,
     has_moves: bool,
     has_any: bool,
 }
 
-/// The nodes and names that a step changes. Times of folders do not count.
+/// The nodes and names that a step changes. Updating a folder's timestamps does not count as a change to it.
 struct Change {
     names: Vec<Location>,
-    subjects: Vec<NodeId>,
+    modified_nodes: Vec<NodeId>,
     attrs: Option<NodeId>,
     folders: Vec<NodeId>,
 }
@@ -29,12 +29,12 @@ struct Change {
 impl Change {
     fn from_step(step: &OutboxStep) -> Self {
         if let OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } = step {
-            return Self { names: vec![], subjects: vec![], attrs: Some(*node), folders: vec![] };
+            return Self { names: vec![], modified_nodes: vec![], attrs: Some(*node), folders: vec![] };
         }
-        let touched = step.touches();
-        let folders: Vec<NodeId> = touched.names.iter().map(|spot| spot.0).collect();
-        let subjects = touched.nodes.into_iter().filter(|node| !folders.contains(node)).collect();
-        Self { names: touched.names, subjects, attrs: None, folders }
+        let touched = step.touched();
+        let folders: Vec<NodeId> = touched.names.iter().map(|location| location.0).collect();
+        let modified_nodes = touched.nodes.into_iter().filter(|node| !folders.contains(node)).collect();
+        Self { names: touched.names, modified_nodes, attrs: None, folders }
     }
 }
 
@@ -44,7 +44,7 @@ impl DeferredEntries {
         for step in &entry.steps {
             let change = Change::from_step(step);
             self.names.extend(change.names);
-            self.subjects.extend(change.subjects);
+            self.modified_nodes.extend(change.modified_nodes);
             self.attrs.extend(change.attrs);
             self.folders.extend(change.folders);
             self.has_moves |= is_move(step);
@@ -52,18 +52,20 @@ impl DeferredEntries {
         self.has_any = true;
     }
 
-    /// Returns true if `entry`, which is later than all of these, has to wait, too: it concerns the same name
-    /// or node, or a folder that one of them creates, moves or removes. Attributes of a folder do not depend
-    /// on its contents. Moves keep their order, because a folder may be moved below one that was below it
-    /// before. The removal of a tree waits for all.
+    /// Returns true if `entry`, which must be newer than all deferred entries, also has to wait.
+    ///
+    /// An entry waits if it touches the same name or node as a deferred entry, or a folder that a deferred
+    /// entry creates, moves or removes. A folder's attributes do not depend on its contents. Moves stay in
+    /// order, because a folder may be moved into one of its former descendants. A recursive delete waits for
+    /// all deferred entries.
     pub fn blocks(&self, entry: &QueuedEntry) -> bool {
         entry.steps.iter().any(|step| {
             let change = Change::from_step(step);
-            let is_changed = |id: &NodeId| self.subjects.contains(id) || self.attrs.contains(id);
+            let is_changed = |id: &NodeId| self.modified_nodes.contains(id) || self.attrs.contains(id);
             change.names.iter().any(|name| self.names.contains(name))
                 || change.attrs.iter().any(is_changed)
-                || change.subjects.iter().any(|id| is_changed(id) || self.folders.contains(id))
-                || change.folders.iter().any(|id| self.subjects.contains(id))
+                || change.modified_nodes.iter().any(|id| is_changed(id) || self.folders.contains(id))
+                || change.folders.iter().any(|id| self.modified_nodes.contains(id))
                 || (self.has_moves && is_move(step))
                 || (self.has_any && matches!(step, OutboxStep::Unlink { what: Removal::Tree, .. }))
         })
@@ -77,9 +79,9 @@ fn is_move(step: &OutboxStep) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_core::{Head, Name, OpId};
+    use larder_core::{ManifestRoot, Name, OpId};
 
-    fn spot(folder: u64, name: &str) -> Location {
+    fn location(folder: u64, name: &str) -> Location {
         (NodeId(folder), Name::new(name).expect("the name is valid"))
     }
 
@@ -89,11 +91,11 @@ mod tests {
 
     fn content(node: u64) -> QueuedEntry {
         let mtime = Default::default();
-        entry(OutboxStep::Content { node: NodeId(node), was: None, head: Head::default(), mtime })
+        entry(OutboxStep::Content { node: NodeId(node), was: None, head: ManifestRoot::default(), mtime })
     }
 
     fn unlink(folder: u64, name: &str, node: u64, what: Removal) -> QueuedEntry {
-        entry(OutboxStep::Unlink { at: spot(folder, name), node: NodeId(node), was: None, what })
+        entry(OutboxStep::Unlink { at: location(folder, name), node: NodeId(node), was: None, what })
     }
 
     fn rename(node: u64, from: Location, to: Location) -> QueuedEntry {
@@ -101,21 +103,21 @@ mod tests {
     }
 
     #[test]
-    fn only_dependent_entries_are_held_up() {
+    fn blocks_only_dependent_entries() {
         let mut waiting = DeferredEntries::default();
-        waiting.add(&rename(5, spot(1, "a"), spot(2, "b")));
-        let held = [
+        waiting.add(&rename(5, location(1, "a"), location(2, "b")));
+        let blocked = [
             content(5),
             unlink(2, "b", 5, Removal::File),
             unlink(1, "b", 2, Removal::Folder),
             unlink(5, "x", 6, Removal::File),
-            rename(7, spot(8, "x"), spot(9, "x")),
+            rename(7, location(8, "x"), location(9, "x")),
             unlink(8, "x", 9, Removal::Tree),
         ];
-        held.iter().for_each(|entry| assert!(waiting.blocks(entry), "{entry:?}"));
+        blocked.iter().for_each(|entry| assert!(waiting.blocks(entry), "{entry:?}"));
         let attrs = |node| entry(OutboxStep::Attrs { node: NodeId(node), attrs: Default::default() });
         assert!(waiting.blocks(&attrs(5)));
-        // The time of a folder in which a name changes is free as well.
+        // Setting the mtime of a folder in which a name changes is not blocked either.
         let free = [content(6), unlink(1, "c", 6, Removal::File), unlink(2, "a", 6, Removal::File), attrs(1)];
         free.iter().for_each(|entry| assert!(!waiting.blocks(entry), "{entry:?}"));
         assert!(!DeferredEntries::default().blocks(&unlink(8, "x", 9, Removal::Tree)));

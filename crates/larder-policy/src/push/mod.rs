@@ -1,89 +1,93 @@
-//! The schedule of a push: decides when the entries of an outbox are sent, when they wait, and why.
+//! Push scheduling: decides when outbox entries are sent, and tracks why the others are waiting.
 //!
-//! A pure state machine, driven by larder-sync. The caller reports what happened with
-//! [`PushSchedule::handle`], does what [`PushSchedule::next`] says, and asks again at
+//! This is a pure state machine driven by `larder-sync`. The caller reports events with
+//! [`PushSchedule::handle`], performs the action returned by [`PushSchedule::next`], and polls again at
 //! [`PushSchedule::wake_at`] or after the next event. An entry waits for one of four reasons:
 //!
-//! - Its folder does not *rest* yet, so it is not part of a *cut* (`activity`).
-//! - It is *deferred*, because the server has refused it for now (`deferrals`).
-//! - It depends on an earlier entry that waits ([`DeferredEntries`]).
-//! - The last attempt has failed as a whole, and all entries back off.
+//! - Its folder is not *quiet* yet, so the entry is not part of a *cut* (`activity`).
+//! - It is *deferred*, because the server temporarily rejected it (`deferrals`).
+//! - It depends on an earlier entry that is waiting ([`DeferredEntries`]).
+//! - The last attempt failed entirely, so all entries are backing off.
 //!
 //! `docs/design/sync.md` explains the constants. See also
-//! `docs/decisions/0420-changes-are-sent-as-they-were-at-one-moment.md`.
+//! `docs/decisions/0420-push-point-in-time-snapshots.md`.
 
 mod activity;
 mod deferrals;
 mod deferred_entries;
 
 use crate::Tick;
-use crate::retry::{Retry, SYNC_CEILING};
+use crate::retry::{MAX_SYNC_DELAY, Retry};
 use activity::Activity;
-pub use activity::{Cut, GATHER};
+pub use activity::{BATCH_WINDOW, Cut};
 use deferrals::Deferrals;
 pub use deferred_entries::DeferredEntries;
 use larder_core::{Error, NodeId, QueuedEntry};
 use std::collections::BTreeSet;
 
-/// What has happened to the outbox, or to an attempt to send it.
+/// An event concerning the outbox or an attempt to push it.
 #[derive(Debug)]
 pub enum PushEvent<'a> {
-    /// An entry was added, or a later write has moved it to the end. It changes files in these folders.
+    /// An entry was added, or was moved to the end by a later write. The slice lists the folders in which it
+    /// changes files.
     Queued(&'a QueuedEntry, &'a [NodeId]),
-    /// A part of the outbox was read. Entries that are missing from it were cancelled or moved.
+    /// A page of the outbox was read. Entries missing from the page were canceled or moved.
     Listed {
-        /// The number at which the part begins.
+        /// The entry number at which the page starts.
         from: u64,
-        /// Its entries.
+        /// The entries in the page.
         page: &'a [QueuedEntry],
-        /// No others follow.
-        is_end: bool,
+        /// Whether this is the last page.
+        is_last_page: bool,
     },
-    /// These folders that stay behind have new or removed names, to which the cut may refer. They go along.
+    /// These held-back folders have added or removed names that the cut may refer to, so they join the cut.
     Referenced(&'a BTreeSet<NodeId>),
-    /// All entries of the cut are claimed. This is the number of the first one after it.
+    /// All entries of the cut have been claimed, that is, taken from the outbox for sending. Carries the
+    /// sequence number of the first entry after the cut.
     Claimed(u64),
-    /// The entries of the cut are open again, because their chunks could not be sent.
+    /// The cut's entries are no longer claimed, because their chunks could not be uploaded.
     Reopened,
     /// The server has applied these entries.
     Acknowledged(&'a [QueuedEntry]),
-    /// An entry cannot be sent for now, for this reason.
+    /// An entry cannot be sent right now, for the given reason.
     Deferred(&'a QueuedEntry, Error),
-    /// The server has no room for an entry. This many bytes were sent for nothing.
-    NoRoom(&'a QueuedEntry, Error, u64),
-    /// Nothing more of the cut can be sent.
-    CutEnded,
+    /// The server has no space for an entry. Carries the number of bytes uploaded in vain.
+    NoSpace(&'a QueuedEntry, Error, u64),
+    /// Nothing else in the cut can be sent.
+    CutFinished,
     /// The outbox is empty.
     Emptied,
-    /// An attempt has made progress, if only with some chunks.
+    /// An attempt made progress, even if it only uploaded some chunks.
     Progressed,
-    /// An attempt has failed as a whole. The random number selects the length of the back-off.
+    /// An attempt failed entirely. Carries a random number for the backoff jitter.
     Failed(u32),
-    /// The causes of failures and refusals may be gone.
-    Hurried,
-    /// A caller waits for an empty outbox: the next cut is made at once, and no folder stays behind.
-    Rushed,
+    /// The causes of earlier failures and rejections may be resolved, so retry immediately.
+    RetryNow,
+    /// A caller is waiting for the outbox to drain. The next cut is taken immediately and includes every
+    /// folder.
+    FlushRequested,
 }
 
-/// What the caller does next.
+/// What the caller should do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PushAction {
-    /// Send entries of [`PushSchedule::cut`], except those that are deferred or depend on one that waits.
+    /// Send the entries of [`PushSchedule::cut`], except those that are deferred or depend on a waiting
+    /// entry.
     Send,
-    /// Send none, because no folder rests.
-    AwaitRest,
-    /// Leave the server alone, because the last attempt has failed.
+    /// Send nothing, because no folder is quiet yet.
+    AwaitQuiet,
+    /// Do not contact the server, because the last attempt failed.
     BackOff,
 }
 
-/// Decides when the entries of one outbox are sent. At first, all of them are due.
+/// Decides when the entries of one outbox are sent. Initially, all entries are due.
 pub struct PushSchedule {
     activity: Activity,
     deferrals: Deferrals,
     retry: Retry,
-    /// The end of the back-off, while it lasts.
+    /// When the current backoff expires, if there is one.
     retry_at: Option<Tick>,
-    is_rushed: bool,
+    flush_requested: bool,
 }
 
 impl Default for PushSchedule {
@@ -91,85 +95,91 @@ impl Default for PushSchedule {
         Self {
             activity: Activity::default(),
             deferrals: Deferrals::default(),
-            retry: Retry::new(SYNC_CEILING),
+            retry: Retry::new(MAX_SYNC_DELAY),
             retry_at: None,
-            is_rushed: false,
+            flush_requested: false,
         }
     }
 }
 
 impl PushSchedule {
-    /// Takes an event.
+    /// Applies an event.
     pub fn handle(&mut self, now: Tick, event: PushEvent<'_>) {
         let Self { activity, deferrals, .. } = self;
         match event {
-            PushEvent::Queued(entry, folders) => activity.queued(now, entry, folders),
-            PushEvent::Listed { from, page, is_end } => deferrals.listed(now, from, page, is_end),
+            PushEvent::Queued(entry, folders) => activity.record_queued(now, entry, folders),
+            PushEvent::Listed { from, page, is_last_page } => {
+                deferrals.reconcile_page(now, from, page, is_last_page)
+            }
             PushEvent::Referenced(folders) => {
-                activity.cut.behind.retain(|folder| !folders.contains(folder));
-                // Their entries are not claimed.
+                activity.cut.held_back.retain(|folder| !folders.contains(folder));
+                // The entries of these folders have not been claimed yet.
                 activity.cut.end = None;
             }
             PushEvent::Claimed(end) => activity.cut.end = Some(end),
             PushEvent::Reopened => activity.cut.end = None,
-            PushEvent::Acknowledged(entries) => deferrals.acknowledged(now, entries),
-            PushEvent::Deferred(entry, why) => deferrals.defer(now, entry, why),
-            PushEvent::NoRoom(entry, why, wasted_bytes) => deferrals.no_room(now, entry, why, wasted_bytes),
-            PushEvent::CutEnded => activity.is_cut_sent = true,
+            PushEvent::Acknowledged(entries) => deferrals.record_acknowledged(now, entries),
+            PushEvent::Deferred(entry, error) => deferrals.defer(now, entry, error),
+            PushEvent::NoSpace(entry, error, wasted_bytes) => {
+                deferrals.defer_for_space(now, entry, error, wasted_bytes)
+            }
+            PushEvent::CutFinished => activity.is_cut_sent = true,
             PushEvent::Emptied => *deferrals = Deferrals::default(),
             PushEvent::Progressed => self.retry.succeeded(),
             PushEvent::Failed(jitter) => self.retry_at = Some(self.retry.failed(now, None, jitter)),
-            PushEvent::Hurried => {
-                deferrals.hurry(now);
+            PushEvent::RetryNow => {
+                deferrals.retry_now(now);
                 self.retry_at = None;
             }
-            PushEvent::Rushed => self.is_rushed = true,
+            PushEvent::FlushRequested => self.flush_requested = true,
         }
     }
 
-    /// Returns what to do now. Makes a cut if one is due.
+    /// Returns the next action, taking a new cut if one is due.
     pub fn next(&mut self, now: Tick) -> PushAction {
         self.retry_at.take_if(|at| *at <= now);
         if self.retry_at.is_some() {
             return PushAction::BackOff;
         }
         let has_retries = self.deferrals.release_due(now);
-        if std::mem::take(&mut self.is_rushed) {
+        if std::mem::take(&mut self.flush_requested) {
             self.activity.cut_all();
         } else {
-            self.activity.cut_due(now, has_retries);
+            self.activity.cut_if_due(now, has_retries);
         }
-        if self.activity.is_cut_sent { PushAction::AwaitRest } else { PushAction::Send }
+        if self.activity.is_cut_sent { PushAction::AwaitQuiet } else { PushAction::Send }
     }
 
-    /// Returns when a wait ends; `None` if nothing waits.
+    /// Returns when to call `next` again, or `None` if nothing is waiting.
     pub fn wake_at(&self) -> Option<Tick> {
         self.retry_at.or_else(|| self.deferrals.wake_at().into_iter().chain(self.activity.wake_at()).min())
     }
 
-    /// Returns what is being sent.
+    /// Returns the cut that is being sent.
     pub fn cut(&self) -> &Cut {
         &self.activity.cut
     }
 
     /// Returns true if an entry is deferred.
     pub fn is_deferred(&self, entry: &QueuedEntry) -> bool {
-        self.deferrals.holds(entry)
+        self.deferrals.contains(entry)
     }
 
-    /// Returns true if the server had no room for several others that need about as much as this entry, or
-    /// less. An attempt to send it would probably fail, too.
-    pub fn lacks_room_for(&self, entry: &QueuedEntry) -> bool {
-        self.deferrals.lacks_room_for(entry)
+    /// Returns true if the server had no space for several entries of a similar or smaller size, so this
+    /// entry would probably be rejected too.
+    pub fn lacks_space_for(&self, entry: &QueuedEntry) -> bool {
+        self.deferrals.lacks_space_for(entry)
     }
 
-    /// Returns true if no more entries can be deferred, so that none may be tried.
+    /// Returns true if the limit on deferred entries has been reached. No further entries may be attempted in
+    /// that case.
     pub fn is_full(&self) -> bool {
         self.deferrals.is_full()
     }
 
-    /// Returns why the first deferred entry waits. Returns `None` during a back-off, whose cause comes first.
-    pub fn why_deferred(&self) -> Option<&Error> {
-        self.deferrals.why().filter(|_| self.retry_at.is_none())
+    /// Returns the reason that the first deferred entry is waiting. Returns `None` during a backoff, whose
+    /// cause takes precedence.
+    pub fn deferral_reason(&self) -> Option<&Error> {
+        self.deferrals.first_error().filter(|_| self.retry_at.is_none())
     }
 }

@@ -1,88 +1,88 @@
-//! The days on which something runs. Servers store them as JSON, so the names of the variants must stay.
+//! The days on which a schedule runs. Servers store them as JSON, so the variants must not be renamed.
 
-use crate::weekly_window::{DAYS, day_of};
+use crate::weekly_window::{DAY_NAMES, parse_day};
 use jiff::civil::Date;
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-/// The longest month.
-const MONTH_MAX: i8 = 31;
-/// The number with which users name the last day of each month.
-const LAST: i8 = -1;
+/// The number of days in the longest month.
+const MAX_MONTH_DAYS: i8 = 31;
+/// The day number that users enter for the last day of the month.
+const LAST_DAY: i8 = -1;
 
-/// The days on which something runs.
+/// The days on which a schedule runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Days {
-    /// Each day.
+    /// Every day.
     Daily,
-    /// A day of each week; 0 is Monday.
+    /// One day per week, where 0 is Monday.
     Weekly(i8),
-    /// A day of each month, from 1 to 31.
+    /// One day per month, from 1 to 31.
     Monthly {
         /// The day.
         day: i8,
-        /// The behaviour in a month without this day.
+        /// What to do in months that do not have this day.
         short_month: ShortMonth,
     },
 }
 
-/// The behaviour of a schedule in a month that is too short for its day.
+/// What a monthly schedule does in a month that is too short for its day.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShortMonth {
-    /// It runs on the last day of the month.
+    /// Run on the last day of the month.
     #[default]
     LastDay,
-    /// It does not run in this month.
+    /// Skip the month.
     Skip,
 }
 
 impl Days {
-    /// Returns the day of the week that `text` names, such as `monday`, `Tue`, or `1` for Monday. Sunday is 7
-    /// and 0, as in ISO 8601 and in cron.
+    /// Parses a day of the week, such as `monday`, `Tue`, or `1` for Monday. Sunday is either 7 (ISO 8601) or
+    /// 0 (cron).
     ///
     /// # Errors
-    /// `Invalid` for other text.
+    /// `Invalid` if `text` is not a day of the week.
     pub fn weekly(text: &str) -> Result<Self> {
         let number = text.parse::<i8>().ok().filter(|number| (0..=7).contains(number));
-        let named = || day_of(text).and_then(|day| i8::try_from(day).ok());
-        // One day before Monday is Sunday.
+        let named = || parse_day(text).and_then(|day| i8::try_from(day).ok());
+        // Shift so that Monday is 0 and Sunday is 6.
         let day = number.map(|number| (number + 6) % 7).or_else(named);
         day.map(Days::Weekly)
             .ok_or_else(|| Error::invalid(format!("invalid day {text:?}: expected a day such as monday")))
     }
 
-    /// Returns this day of each month: 1 to 31, or -1 for the last one.
+    /// Creates a monthly schedule for `day`, which is 1 to 31, or -1 for the last day of the month.
     ///
     /// # Errors
-    /// `Invalid` for another number.
+    /// `Invalid` if `day` is out of range.
     pub fn monthly(day: i8, short_month: ShortMonth) -> Result<Self> {
         match day {
-            LAST => Ok(Days::Monthly { day: MONTH_MAX, short_month: ShortMonth::LastDay }),
-            1..=MONTH_MAX => Ok(Days::Monthly { day, short_month }),
+            LAST_DAY => Ok(Days::Monthly { day: MAX_MONTH_DAYS, short_month: ShortMonth::LastDay }),
+            1..=MAX_MONTH_DAYS => Ok(Days::Monthly { day, short_month }),
             _ => Err(Error::invalid(format!("invalid day {day}: expected 1 to 31, or -1 for the last day"))),
         }
     }
 
-    /// Returns the name of the day of the week, in lower case; `None` if it runs on other days, too.
+    /// Returns the lowercase name of the weekday, or `None` if the schedule is not weekly.
     pub fn day_of_week(self) -> Option<String> {
         let Days::Weekly(day) = self else { return None };
-        let name = DAYS.get(usize::try_from(day).ok()?)?;
+        let name = DAY_NAMES.get(usize::try_from(day).ok()?)?;
         Some(name.to_ascii_lowercase())
     }
 
-    /// Returns the day of the month, and -1 for the last one; `None` if it runs on other days, too.
+    /// Returns the day of the month (-1 for the last day), or `None` if the schedule is not monthly.
     pub fn day_of_month(self) -> Option<i8> {
         match self {
-            Days::Monthly { day: MONTH_MAX, short_month: ShortMonth::LastDay } => Some(LAST),
+            Days::Monthly { day: MAX_MONTH_DAYS, short_month: ShortMonth::LastDay } => Some(LAST_DAY),
             Days::Monthly { day, .. } => Some(day),
             Days::Daily | Days::Weekly(_) => None,
         }
     }
 
     /// Returns true if `date` is one of the days.
-    pub(super) fn include(self, date: Date) -> bool {
+    pub(super) fn includes(self, date: Date) -> bool {
         match self {
             Days::Daily => true,
             Days::Weekly(day) => date.weekday().to_monday_zero_offset() == day,
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_have_names_and_numbers() {
+    fn parses_days_by_name_or_number() {
         for text in ["monday", "Mon", "1"] {
             assert_eq!(Days::weekly(text).expect(text), Days::Weekly(0));
         }

@@ -1,10 +1,10 @@
-//! Schedules: the days, the time and the window of a recurring run, and the time of the next one.
+//! Recurring schedules: their days, time of day and window, and the computation of the next run.
 //!
-//! The caller supplies the present time, and the rules of the time zone. A run begins at the first moment at
-//! which the clocks of the zone show its time or a later one. So it begins right after the gap if daylight
-//! saving skips that time, and only once if the time occurs twice.
+//! The caller supplies the current time and the time zone. A run starts at the first instant when local time
+//! is at or past the scheduled time. If a daylight saving transition skips that time, the run starts right
+//! after the gap. If the time occurs twice, the run starts only once.
 //!
-//! See `docs/decisions/0300-runs-are-computed-from-dates.md`.
+//! See `docs/decisions/0300-schedules-without-cron.md`.
 
 mod days;
 mod timing;

@@ -1,8 +1,8 @@
-//! The time of day and the window of a schedule, and its next run. The window only delays the start of a run:
-//! it never ends one.
+//! A schedule's time of day and window, and its next run. The window only delays the start of a run, and
+//! never stops a run in progress.
 
 use super::Days;
-use crate::weekly_window::{DAY_MINUTES, WEEK_MINUTES, minute_of, minutes_of};
+use crate::weekly_window::{MINUTES_PER_DAY, MINUTES_PER_WEEK, parse_minute_mask, parse_time_of_day};
 use jiff::Timestamp as Instant;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone};
@@ -11,23 +11,24 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The number of days that are searched for the next run. At most 62 are needed, from 31 March to 31 May.
-const DAYS_MAX: usize = 70;
-/// The longest window, in bytes. It is parsed for each run.
-const WINDOW_MAX_BYTES: usize = 500;
-/// The time in minutes that is searched for the next window. Daylight saving can skip a window once.
-const OPENING_MINUTES: i64 = 2 * WEEK_MINUTES as i64;
+/// How many days ahead to search for the next run. The worst case is 62, from March 31 to May 31.
+const MAX_SEARCH_DAYS: usize = 70;
+/// Maximum length of a window string in bytes. The string is parsed for every run.
+const MAX_WINDOW_BYTES: usize = 500;
+/// How many minutes ahead to search for the next window. This is two weeks, because a daylight saving
+/// transition can skip one week's window.
+const WINDOW_SEARCH_MINUTES: i64 = 2 * MINUTES_PER_WEEK as i64;
 
 /// A time of day, to the minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeOfDay(u16);
 
-/// Reads `02:00`.
+/// Parses a time such as `02:00`.
 impl FromStr for TimeOfDay {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let minute = minute_of(text).filter(|minute| *minute < DAY_MINUTES);
+        let minute = parse_time_of_day(text).filter(|minute| *minute < MINUTES_PER_DAY);
         minute.map(Self).ok_or_else(|| {
             Error::invalid(format!("invalid time of day {text:?}: expected a time such as 02:00"))
         })
@@ -47,15 +48,15 @@ impl TimeOfDay {
     }
 }
 
-/// When something runs.
+/// When a schedule runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
-    /// On which days.
+    /// The days to run on.
     pub days: Days,
-    /// At which time.
+    /// The time of day to run at.
     pub at: TimeOfDay,
-    /// The only times at which a run may begin, such as `mon-fri 20:00-06:00`. A run that is due at another
-    /// time waits for them.
+    /// Restricts when a run may start, for example `mon-fri 20:00-06:00`. A run that falls due outside the
+    /// window waits for it to open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     window: Option<String>,
 }
@@ -67,10 +68,10 @@ impl Timing {
     /// `Invalid` for a window that cannot be parsed, or has more than 500 bytes.
     pub fn new(days: Days, at: TimeOfDay, window: Option<String>) -> Result<Self> {
         if let Some(window) = &window {
-            if window.len() > WINDOW_MAX_BYTES {
-                return Err(Error::invalid(format!("the window has more than {WINDOW_MAX_BYTES} bytes")));
+            if window.len() > MAX_WINDOW_BYTES {
+                return Err(Error::invalid(format!("the window has more than {MAX_WINDOW_BYTES} bytes")));
             }
-            minutes_of(window)?;
+            parse_minute_mask(window)?;
         }
         Ok(Self { days, at, window })
     }
@@ -80,14 +81,14 @@ impl Timing {
         self.window.as_deref()
     }
 
-    /// Returns when the first run after `after` begins. `None` only beyond the year 2262.
+    /// Returns the start of the first run after `after`. Returns `None` only beyond the year 2262.
     pub fn next_after(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let mut date = zone.to_datetime(instant(after)).date();
-        for _ in 0..DAYS_MAX {
-            if self.days.include(date) {
-                let run = first_at(self.at.on(date), zone)?;
+        for _ in 0..MAX_SEARCH_DAYS {
+            if self.days.includes(date) {
+                let run = first_instant_at(self.at.on(date), zone)?;
                 if run > after {
-                    return self.opening(run, zone);
+                    return self.earliest_start(run, zone);
                 }
             }
             date = date.tomorrow().ok()?;
@@ -95,42 +96,42 @@ impl Timing {
         None
     }
 
-    /// Returns the first time from `from` on at which a run may begin.
-    pub fn opening(&self, from: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    /// Returns the earliest time at or after `from` when a run may start.
+    pub fn earliest_start(&self, from: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let Some(window) = &self.window else { return Some(from) };
-        let is_within = minutes_of(window).ok()?;
+        let open_minutes = parse_minute_mask(window).ok()?;
         let is_open = |at: Timestamp| {
             let local = zone.to_datetime(instant(at));
             let parts = [local.weekday().to_monday_zero_offset(), local.hour(), local.minute()];
             let [day, hour, minute] = parts.map(|part| usize::try_from(part).unwrap_or_default());
-            is_within[day * usize::from(DAY_MINUTES) + hour * 60 + minute]
+            open_minutes[day * usize::from(MINUTES_PER_DAY) + hour * 60 + minute]
         };
         if is_open(from) {
             return Some(from);
         }
-        let begun = from.0 - from.0.rem_euclid(MINUTE_NS);
-        let mut minutes =
-            (1..=OPENING_MINUTES).map(|later| Timestamp(begun.saturating_add(later * MINUTE_NS)));
+        let minute_start = from.0 - from.0.rem_euclid(MINUTE_NS);
+        let mut minutes = (1..=WINDOW_SEARCH_MINUTES)
+            .map(|later| Timestamp(minute_start.saturating_add(later * MINUTE_NS)));
         minutes.find(|minute| is_open(*minute))
     }
 }
 
-/// Returns the first moment at which the clocks of `zone` show `wanted` or a later time.
-fn first_at(wanted: DateTime, zone: &TimeZone) -> Option<Timestamp> {
-    let found = zone.to_ambiguous_timestamp(wanted);
-    let at = match found.offset() {
+/// Returns the first instant when local time in `zone` is at or past `wanted`.
+fn first_instant_at(wanted: DateTime, zone: &TimeZone) -> Option<Timestamp> {
+    let ambiguous = zone.to_ambiguous_timestamp(wanted);
+    let at = match ambiguous.offset() {
         AmbiguousOffset::Gap { before, .. } => {
-            // By the clocks before the gap, the time comes at its end or later.
+            // With the offset from before the gap, `wanted` maps to the transition or later.
             let after_gap = before.to_timestamp(wanted).ok()?.as_second();
             zone.preceding(Instant::from_second(after_gap + 1).ok()?).next()?.timestamp()
         }
-        AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => found.earlier().ok()?,
+        AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => ambiguous.earlier().ok()?,
     };
     i64::try_from(at.as_nanosecond()).ok().map(Timestamp)
 }
 
 fn instant(at: Timestamp) -> Instant {
-    Instant::from_nanosecond(at.0.into()).expect("it holds 64 bits of nanoseconds")
+    Instant::from_nanosecond(at.0.into()).expect("any 64-bit nanosecond timestamp is in range")
 }
 
 #[cfg(test)]
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_day_come_back() {
+    fn time_of_day_round_trips() {
         for text in ["00:00", "02:05", "23:59"] {
             assert_eq!(text.parse::<TimeOfDay>().expect(text).to_string(), text);
         }

@@ -1,7 +1,7 @@
-//! Selective sync as a list of folders, for clients that know neither patterns nor pins.
+//! Presents selective sync rules as a list of folders, for clients that support neither patterns nor pins.
 //!
-//! A folder in such a list is a rule that shows or hides one path. All other rules stay as they are when the
-//! list changes. They come after the folders, so that they keep their effect.
+//! Each folder in the list corresponds to a rule that shows or hides a single path. Editing the list
+//! preserves the other rules, and places them after the folders so that they still take effect.
 
 use super::{Pattern, Placement, Rule, Rules};
 use larder_core::{DrivePath, NodeKind, Result};
@@ -13,80 +13,81 @@ pub struct SyncFolder {
     pub path: DrivePath,
     /// False for a folder that the device hides.
     pub is_shown: bool,
-    /// True if this applies to everything below the folder, too.
+    /// Whether the setting also applies to everything below the folder.
     pub include_subfolders: bool,
 }
 
 /// Rules as a list of folders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FolderList {
-    /// The folders, each once.
+    /// The folders, without duplicates.
     pub folders: Vec<SyncFolder>,
     /// The other rules.
-    pub others: Vec<Rule>,
+    pub other_rules: Vec<Rule>,
 }
 
-/// The text of rules with another list of folders.
+/// The result of replacing the folder list in a device's rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoldersChange {
-    /// The whole text.
+    /// The new text of the rules.
     pub text: String,
-    /// The pins that it no longer contains, because the new folders hide their paths.
-    pub removed: Vec<Rule>,
+    /// The pins that were removed because the new folder list hides their paths.
+    pub removed_pins: Vec<Rule>,
 }
 
 impl SyncFolder {
     fn rule(&self) -> Result<Rule> {
         let placement = if self.is_shown { Placement::OnDemand } else { Placement::Excluded };
-        let pattern = Pattern::of_path(&self.path)?;
+        let pattern = Pattern::from_path(&self.path)?;
         Ok(Rule { pattern, include_subfolders: self.include_subfolders, placement })
     }
 }
 
 impl Rules {
-    /// Returns the rules as a list of folders. A folder counts as shown if the rules for single paths, taken
-    /// together, show it.
+    /// Converts the rules to a list of folders. Whether a folder is shown is determined from the plain-path
+    /// rules only.
     ///
     /// # Errors
-    /// `Invalid` for more than [`RULES_MAX`](super::RULES_MAX) rules.
+    /// `Invalid` for more than [`MAX_RULES`](super::MAX_RULES) rules.
     pub fn folders(&self) -> Result<FolderList> {
-        // Such a rule needs only one comparison for each name, so a long list takes milliseconds.
-        let single = self.rules().iter().filter(|rule| rule.pattern.is_path());
-        let single = Rules::new(single.cloned().collect())?;
+        // Matching a plain-path rule takes one comparison per name, so even a long list takes only
+        // milliseconds.
+        let path_rules = self.rules().iter().filter(|rule| rule.pattern.is_path());
+        let path_rules = Rules::new(path_rules.cloned().collect())?;
         let mut list = FolderList::default();
         for rule in self.rules() {
-            let Some(path) = folder_of(rule) else {
-                list.others.push(rule.clone());
+            let Some(path) = listed_folder(rule) else {
+                list.other_rules.push(rule.clone());
                 continue;
             };
             list.folders.retain(|earlier| earlier.path != path);
-            let is_shown = single.placement(&path, NodeKind::Folder).placement != Placement::Excluded;
+            let is_shown = path_rules.placement(&path, NodeKind::Folder).placement != Placement::Excluded;
             list.folders.push(SyncFolder { path, is_shown, include_subfolders: rule.include_subfolders });
         }
         Ok(list)
     }
 }
 
-/// Returns `text`, the rules of a device as they were written, with `folders` in place of those that it has.
+/// Replaces the folder list in the rules `text` with `folders`.
 ///
 /// # Errors
-/// `Invalid` for a path that is too long for a rule, and for more than [`RULES_MAX`](super::RULES_MAX)
+/// `Invalid` if a path is too long for a rule, or if there are more than [`MAX_RULES`](super::MAX_RULES)
 /// folders.
 pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange> {
     let mut sorted: Vec<&SyncFolder> = folders.iter().collect();
-    // The last rule that matches applies, and a folder has to win over the one that contains it.
+    // The last matching rule wins, so a folder must come after its parent.
     sorted.sort_by_key(|folder| folder.path.names().len());
     let rules = sorted.into_iter().map(SyncFolder::rule).collect::<Result<Vec<Rule>>>()?;
-    let chosen = Rules::new(rules)?;
-    let mut change = FoldersChange { text: chosen.to_string(), removed: Vec::new() };
+    let folder_rules = Rules::new(rules)?;
+    let mut change = FoldersChange { text: folder_rules.to_string(), removed_pins: Vec::new() };
     for line in text.lines() {
         // Comments and empty lines do not parse.
         if let Ok(rule) = line.trim().parse::<Rule>() {
-            if folder_of(&rule).is_some() {
+            if listed_folder(&rule).is_some() {
                 continue;
             }
-            if is_hidden_pin(&rule, &chosen) {
-                change.removed.push(rule);
+            if is_hidden_pin(&rule, &folder_rules) {
+                change.removed_pins.push(rule);
                 continue;
             }
         }
@@ -95,41 +96,42 @@ pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange>
     Ok(change)
 }
 
-/// Returns `text`, the rules of a device as they were written, with `placement` for the folder at `path`.
-/// Rules for paths below it, and patterns that do not match the folder itself, keep their effect. A folder
-/// that has this placement without a rule of its own gets none.
+/// Sets the placement of the folder at `path` in the rules `text`, and returns the new text.
+///
+/// Rules for paths below the folder, and patterns that do not match the folder itself, still take effect. No
+/// rule is added if the folder already inherits this placement.
 ///
 /// # Errors
-/// `Invalid` for a path that is too long for a rule, and if `text` does not parse.
+/// `Invalid` if the path is too long for a rule, or if `text` does not parse.
 pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Result<String> {
-    let new = Rule { pattern: Pattern::of_path(path)?, include_subfolders: true, placement };
+    let new_rule = Rule { pattern: Pattern::from_path(path)?, include_subfolders: true, placement };
     // Comments and empty lines do not parse.
-    let rule_in = |line: &str| line.trim().parse::<Rule>().ok();
-    let own = new.path();
-    let is_own = |line: &str| rule_in(line).is_some_and(|rule| rule.path() == own);
-    let mut lines: Vec<&str> = text.lines().filter(|line| !is_own(line)).collect();
+    let parse_line = |line: &str| line.trim().parse::<Rule>().ok();
+    let target_path = new_rule.path();
+    let is_for_target = |line: &str| parse_line(line).is_some_and(|rule| rule.path() == target_path);
+    let mut lines: Vec<&str> = text.lines().filter(|line| !is_for_target(line)).collect();
     let inherited = lines.join("\n").parse::<Rules>()?.placement(path, NodeKind::Folder);
-    let line = new.to_string();
+    let line = new_rule.to_string();
     if inherited.placement != placement {
-        // The last rule that matches applies, so this is the first place at which the new one does.
-        let mut places = (0..lines.len()).filter(|at| rule_in(lines[*at]).is_some());
-        let overruled = inherited.rule.and_then(|rule| places.nth(rule));
-        lines.insert(overruled.map_or(0, |at| at + 1), &line);
+        // The last matching rule wins, so insert the new rule right after the one that it overrides.
+        let mut rule_lines = (0..lines.len()).filter(|at| parse_line(lines[*at]).is_some());
+        let overridden = inherited.rule.and_then(|rule| rule_lines.nth(rule));
+        lines.insert(overridden.map_or(0, |at| at + 1), &line);
     }
     Ok(lines.iter().flat_map(|line| [*line, "\n"]).collect())
 }
 
-/// Returns true for a pin whose path `chosen` hides.
+/// Returns true if `rule` pins a path that `chosen` hides.
 fn is_hidden_pin(rule: &Rule, chosen: &Rules) -> bool {
     let path = rule.path().filter(|_| rule.placement == Placement::Pinned);
-    // The path may be that of a file. Only rules without subfolders treat a file differently from a folder;
-    // the pin then stays.
+    // The path may refer to a file. Only `--no-subfolders` rules treat files and folders differently, and the
+    // pin is kept in that case.
     path.is_some_and(|path| chosen.placement(&path, NodeKind::Folder).placement == Placement::Excluded)
 }
 
-/// Returns the path that a rule shows or hides. Returns `None` for a pin, a pattern, and a name that is not
-/// UTF-8.
-fn folder_of(rule: &Rule) -> Option<DrivePath> {
+/// Returns the path that a rule shows or hides. Returns `None` if the rule is a pin, if its pattern is not a
+/// plain path, or if the path contains a name that is not UTF-8.
+fn listed_folder(rule: &Rule) -> Option<DrivePath> {
     let path = rule.path().filter(|_| rule.placement != Placement::Pinned)?;
     let is_text = path.names().iter().all(|name| std::str::from_utf8(name.as_bytes()).is_ok());
     is_text.then_some(path)
@@ -153,13 +155,13 @@ mod tests {
     }
 
     #[test]
-    fn folders_come_back_and_the_deepest_one_wins() {
+    fn folder_list_round_trips_and_deepest_folder_wins() {
         let folders = [folder("Videos/my family", true), folder("Videos", false), folder("ü*", true)];
         let change = with_folders("", &folders).expect("the folders are valid");
         assert_eq!(change.text, "exclude /Videos\non-demand /ü\\*\non-demand \"/Videos/my family\"\n");
         let back = list(&change.text);
         assert!(folders.iter().all(|folder| back.folders.contains(folder)), "{back:?}");
-        assert_eq!((back.folders.len(), back.others.len()), (3, 0));
+        assert_eq!((back.folders.len(), back.other_rules.len()), (3, 0));
         assert_eq!(with_folders(&change.text, &back.folders).expect("the same").text, change.text);
 
         let nothing = with_folders("", &[folder("", false)]).expect("the folders are valid").text;
@@ -167,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn other_rules_stay_unless_the_folders_hide_their_path() {
+    fn other_rules_are_kept_unless_their_path_is_hidden() {
         let text = "# mine\nexclude Old\npin Photos/2026\npin Music\nexclude \"*.iso\"\n";
-        assert_eq!(texts(&list(text).others), ["pin Photos/2026", "pin Music", "exclude *.iso"]);
+        assert_eq!(texts(&list(text).other_rules), ["pin Photos/2026", "pin Music", "exclude *.iso"]);
         let change = with_folders(text, &[folder("Photos", false)]).expect("the folders are valid");
         assert_eq!(change.text, "exclude /Photos\n# mine\npin Music\nexclude \"*.iso\"\n");
-        assert_eq!(texts(&change.removed), ["pin Photos/2026"]);
+        assert_eq!(texts(&change.removed_pins), ["pin Photos/2026"]);
         let shown = with_folders(text, &[folder("Photos", true)]).expect("the folders are valid");
         let rules: Rules = shown.text.parse().expect("the rules are valid");
         let pinned = DrivePath::parse("Photos/2026").expect("the path is valid");
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_placement_overrules_only_what_is_above_its_folder() {
+    fn placement_overrides_only_inherited_rules() {
         let placed = |text: &str, path: &str, placement| {
             let path = DrivePath::parse(path).expect("the path is valid");
             with_placement(text, &path, placement).expect("the rules are valid")
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_shown_if_the_order_of_the_rules_shows_it() {
+    fn folder_visibility_follows_rule_order() {
         let shown =
             |text: &str| list(text).folders.iter().map(|folder| folder.is_shown).collect::<Vec<bool>>();
         assert_eq!(shown("on-demand a/b\nexclude a"), [false, false]);

@@ -1,7 +1,7 @@
-//! Parses and prints rules as lines of text. Servers store rules as this text, so later releases must still
-//! parse it.
+//! Parses and formats rules as lines of text. Servers store rules in this format, so future releases must
+//! remain able to parse it.
 
-use super::pattern::Fault;
+use super::pattern::SyntaxError;
 use super::{Pattern, Placement, Rule, Rules};
 use larder_core::{Error, Result};
 use std::fmt;
@@ -11,16 +11,18 @@ const PLACEMENTS: [(&str, Placement); 3] =
     [("pin", Placement::Pinned), ("on-demand", Placement::OnDemand), ("exclude", Placement::Excluded)];
 const NO_SUBFOLDERS: &str = "--no-subfolders";
 
-/// Writes the word that stands for the placement in a rule.
+/// Formats the placement as its keyword in a rule.
 impl fmt::Display for Placement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (word, _) =
-            PLACEMENTS.iter().find(|(_, placement)| placement == self).expect("every placement has a word");
+        let (word, _) = PLACEMENTS
+            .iter()
+            .find(|(_, placement)| placement == self)
+            .expect("every placement has a keyword");
         f.write_str(word)
     }
 }
 
-/// The format that [`Rule::from_str`] reads.
+/// Formats the rule in the syntax that [`Rule::from_str`] parses.
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.placement, quoted(self.pattern.as_str()))?;
@@ -32,25 +34,26 @@ impl FromStr for Rule {
     type Err = Error;
 
     fn from_str(line: &str) -> Result<Self> {
-        rule(line, Pattern::read)
+        rule(line, Pattern::parse_raw)
     }
 }
 
-/// Parses a rule that a device already has. An invalid pattern is not an error, and matches nothing.
-pub(super) fn stored_rule(line: &str) -> Result<Rule> {
-    rule(line, |text| Ok(Pattern::read(text).unwrap_or_else(|_| Pattern::invalid(text))))
+/// Parses a stored rule leniently: an invalid pattern matches nothing instead of causing an error.
+pub(super) fn parse_stored_rule(line: &str) -> Result<Rule> {
+    rule(line, |text| Ok(Pattern::parse_raw(text).unwrap_or_else(|_| Pattern::invalid(text))))
 }
 
-fn rule(line: &str, read_pattern: fn(&str) -> Result<Pattern, Fault>) -> Result<Rule> {
+fn rule(line: &str, parse_pattern: fn(&str) -> Result<Pattern, SyntaxError>) -> Result<Rule> {
     let invalid_word = |at: usize, len: usize, why: &str| {
         let word = &line[at..at + len];
         let character = line[..at].chars().count() + 1;
-        let marks = "^".repeat(word.chars().count().max(1));
-        let marked = format!("  {line}\n  {}{marks}", " ".repeat(character - 1));
+        let carets = "^".repeat(word.chars().count().max(1));
+        let marked = format!("  {line}\n  {}{carets}", " ".repeat(character - 1));
         Error::invalid(format!("invalid rule {line:?}: {word:?} at character {character} {why}\n{marked}"))
     };
-    let words = words(line)
-        .map_err(|at| invalid_word(at, line.len() - at, "has no closing quote before a blank or the end"))?;
+    let words = words(line).map_err(|at| {
+        invalid_word(at, line.len() - at, "has no closing quote before a space or the end of the line")
+    })?;
     let mut words = words.into_iter();
     let (at, word) = words.next().unwrap_or((line.len(), ""));
     let placement = PLACEMENTS.iter().find(|(name, _)| *name == word).map(|(_, placement)| *placement);
@@ -64,20 +67,20 @@ fn rule(line: &str, read_pattern: fn(&str) -> Result<Pattern, Fault>) -> Result<
             "is not a pattern; expected a folder such as Photos, or a pattern such as *.iso",
         )
     })?;
-    let pattern = read_pattern(pattern).map_err(|(at, len, why)| invalid_word(start + at, len, &why))?;
+    let pattern = parse_pattern(pattern).map_err(|(at, len, why)| invalid_word(start + at, len, &why))?;
     let include_subfolders = match words.next() {
         None => true,
         Some((_, NO_SUBFOLDERS)) => false,
-        Some((at, word)) => return Err(invalid_word(at, word.len(), UNKNOWN)),
+        Some((at, word)) => return Err(invalid_word(at, word.len(), UNEXPECTED_WORD)),
     };
     match words.next() {
         None => Ok(Rule { pattern, include_subfolders, placement }),
-        Some((at, word)) => Err(invalid_word(at, word.len(), UNKNOWN)),
+        Some((at, word)) => Err(invalid_word(at, word.len(), UNEXPECTED_WORD)),
     }
 }
 
-const UNKNOWN: &str =
-    "is unexpected; only --no-subfolders may follow the pattern, and a pattern with blanks needs quotes";
+const UNEXPECTED_WORD: &str =
+    "is unexpected; only --no-subfolders may follow the pattern, and a pattern with spaces needs quotes";
 
 /// Parses one rule per line. Ignores empty lines and lines that start with `#`.
 impl FromStr for Rules {
@@ -101,18 +104,19 @@ pub(super) fn rules(text: &str, parse: fn(&str) -> Result<Rule>) -> Result<Vec<R
     Ok(rules)
 }
 
-/// The format that [`Rules::from_str`] reads.
+/// Formats the rules in the syntax that [`Rules::from_str`] parses.
 impl fmt::Display for Rules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.rules().iter().try_for_each(|rule| writeln!(f, "{rule}"))
     }
 }
 
-/// Splits a line into words, each with its byte offset, and strips the quotes around a word.
-/// Backslash escapes are left as they are: the pattern parser reads them.
+/// Splits a line into words, each with its byte offset, and strips the quotes around a word. Backslash
+/// escapes are left as they are, because the pattern parser interprets them.
 ///
 /// # Errors
-/// The offset of a quote that is not closed before a blank or the end.
+/// Returns the offset of an opening quote that has no closing quote, or whose closing quote is not followed
+/// by whitespace or the end of the line.
 fn words(line: &str) -> Result<Vec<(usize, &str)>, usize> {
     let mut words = Vec::new();
     let mut at = 0;
@@ -123,24 +127,26 @@ fn words(line: &str) -> Result<Vec<(usize, &str)>, usize> {
         }
         let is_quoted = line[at..].starts_with('"');
         let start = at + usize::from(is_quoted);
-        let ends = |letter: char| if is_quoted { letter == '"' } else { letter.is_whitespace() };
-        let end = end_of(&line[start..], ends).map(|length| start + length);
+        let is_delimiter =
+            |character: char| if is_quoted { character == '"' } else { character.is_whitespace() };
+        let end = find_unescaped(&line[start..], is_delimiter).map(|length| start + length);
         let end = if is_quoted { end.ok_or(at)? } else { end.unwrap_or(line.len()) };
         words.push((start, &line[start..end]));
-        let behind = end + usize::from(is_quoted);
-        if is_quoted && line[behind..].starts_with(|letter: char| !letter.is_whitespace()) {
+        let next = end + usize::from(is_quoted);
+        if is_quoted && line[next..].starts_with(|character: char| !character.is_whitespace()) {
             return Err(at);
         }
-        at = behind;
+        at = next;
     }
 }
 
-/// Returns the offset of the first character that `ends` a word and is not escaped with a backslash.
-fn end_of(text: &str, ends: impl Fn(char) -> bool) -> Option<usize> {
+/// Returns the offset of the first character that satisfies `is_delimiter` and is not escaped with a
+/// backslash.
+fn find_unescaped(text: &str, is_delimiter: impl Fn(char) -> bool) -> Option<usize> {
     let mut is_escaped = false;
-    text.char_indices().find_map(|(at, letter)| {
-        let is_end = !is_escaped && ends(letter);
-        is_escaped = letter == '\\' && !is_escaped;
+    text.char_indices().find_map(|(at, character)| {
+        let is_end = !is_escaped && is_delimiter(character);
+        is_escaped = character == '\\' && !is_escaped;
         is_end.then_some(at)
     })
 }
@@ -153,10 +159,10 @@ fn quoted(pattern: &str) -> String {
     }
     let mut quoted = String::from('"');
     let mut is_escaped = false;
-    for letter in pattern.chars() {
-        quoted.extend((letter == '"' && !is_escaped).then_some('\\'));
-        quoted.push(letter);
-        is_escaped = letter == '\\' && !is_escaped;
+    for character in pattern.chars() {
+        quoted.extend((character == '"' && !is_escaped).then_some('\\'));
+        quoted.push(character);
+        is_escaped = character == '\\' && !is_escaped;
     }
     quoted.push('"');
     quoted

@@ -1,10 +1,10 @@
-//! The form in which paths are compared with patterns.
+//! The normalized form of paths that patterns are matched against.
 
 use std::borrow::Cow;
 use unicode_normalization::{UnicodeNormalization, is_nfc};
 
-/// The longest pattern, in bytes. Source: PATH_MAX of limits.h(0P) on Linux.
-pub const PATTERN_BYTES_MAX: usize = 4096;
+/// Maximum pattern length in bytes. This is `PATH_MAX` on Linux; see limits.h(0P).
+pub const MAX_PATTERN_BYTES: usize = 4096;
 
 /// Returns a name in Unicode NFC, or unchanged if it is not valid UTF-8. macOS writes decomposed names and
 /// other systems composed ones, and a rule has to match both.
@@ -17,7 +17,7 @@ pub(super) fn normalized(name: &[u8]) -> Cow<'_, [u8]> {
 
 /// A path as normalized names with slashes between them. The default is the root, which is empty.
 ///
-/// A path of more than [`PATTERN_BYTES_MAX`] bytes keeps only its last name. Every folder on a path is
+/// A path of more than [`MAX_PATTERN_BYTES`] bytes keeps only its last name. Every folder on a path is
 /// matched, so without this limit a path of 512 KiB would cost half a gigabyte of matching for each pattern.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MatchPath {
@@ -30,7 +30,7 @@ impl MatchPath {
     /// Appends a name.
     pub(super) fn push(&mut self, name: &[u8]) {
         let name = normalized(name);
-        if self.is_truncated || self.bytes.len() + 1 + name.len() > PATTERN_BYTES_MAX {
+        if self.is_truncated || self.bytes.len() + 1 + name.len() > MAX_PATTERN_BYTES {
             self.is_truncated = true;
             self.bytes.clear();
         } else if !self.is_root() {
@@ -52,7 +52,7 @@ impl MatchPath {
     }
 
     /// Returns the whole path, or `None` if it is too long.
-    pub(super) fn whole(&self) -> Option<&[u8]> {
+    pub(super) fn full_path(&self) -> Option<&[u8]> {
         if self.is_truncated { None } else { Some(&self.bytes) }
     }
 

@@ -1,14 +1,16 @@
-//! Selective sync: decides the placement of each path on a device.
+//! Selective sync: decides whether each path is pinned, on-demand or excluded on a device.
 //!
-//! A device has an ordered list of rules. The last rule that matches a path wins; a path that no rule matches
-//! is on-demand. A rule for a folder covers everything below it. With `--no-subfolders` it covers only the
-//! folder and the files directly in it. An excluded folder is still shown if something below it may be shown
-//! (the folder is then a *passage*), so a later rule can take one path out of an excluded folder.
+//! A device has an ordered list of rules. The last rule that matches a path wins, and a path that matches no
+//! rule is on-demand. A rule for a folder covers everything below it, or with `--no-subfolders`, only the
+//! folder and the files directly in it. An excluded folder remains visible if something below it may be
+//! visible (the folder is then a *passage*), so a later rule can re-include a path inside an excluded folder.
 //!
-//! A rule is written `PLACEMENT PATTERN [--no-subfolders]`: `pin Photos`, `exclude "Videos/**"`,
-//! `on-demand Work/old --no-subfolders`. A pattern with blanks needs double quotes, or a backslash
-//! before each blank. [`Pattern`] describes the patterns. larder-drive queries the rules for each
-//! path that it shows or fetches, and explains the result with [`Decision::rule`].
+//! The syntax is `PLACEMENT PATTERN [--no-subfolders]`, for example `pin Photos`, `exclude "Videos/**"` or
+//! `on-demand Work/old --no-subfolders`. Spaces in a pattern must be quoted or escaped with a backslash. See
+//! [`Pattern`] for patterns.
+//!
+//! `larder-drive` evaluates the rules for each path that it shows or fetches, and uses [`Decision::rule`] to
+//! explain the result.
 
 mod change;
 mod folders;
@@ -19,22 +21,22 @@ mod wildcard;
 
 pub use change::RulesChange;
 pub use folders::{FolderList, FoldersChange, SyncFolder, with_folders, with_placement};
-pub use match_path::PATTERN_BYTES_MAX;
+pub use match_path::MAX_PATTERN_BYTES;
 pub use pattern::Pattern;
 
 use larder_core::{DrivePath, Error, Name, NodeKind, Result};
 use match_path::MatchPath;
 use std::sync::{Arc, OnceLock};
 
-/// The most rules of a device. The time to match a path grows with their number.
-pub const RULES_MAX: usize = 1000;
-/// The highest total cost of a device's rules, in comparisons of about 20 ns for each name that is matched.
+/// Maximum number of rules per device. Matching time grows with the number of rules.
+pub const MAX_RULES: usize = 1000;
+/// Maximum total cost of a device's rules. The unit is one comparison, about 20 ns, per name matched.
 ///
-/// A plain path costs 1, a pattern such as `*.iso` about 40, and one such as `Work/**/*.o` about 250.
-/// Patterns whose matcher could need a lot of memory cost more.
-pub const COST_MAX: usize = 4000;
+/// A plain path costs 1, a pattern such as `*.iso` about 40, and a pattern such as `Work/**/*.o` about 250.
+/// Patterns whose matcher could use a lot of memory cost more.
+pub const MAX_COST: usize = 4000;
 
-/// The treatment of a path on a device.
+/// How a device treats a path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Placement {
     /// Always kept on the device.
@@ -51,7 +53,7 @@ pub enum Placement {
 pub struct Rule {
     /// The paths that the rule covers.
     pub pattern: Pattern,
-    /// True if it also covers everything below them.
+    /// Whether the rule also covers everything below those paths.
     pub include_subfolders: bool,
     /// The placement of these paths.
     pub placement: Placement,
@@ -63,11 +65,11 @@ impl Rule {
     /// # Errors
     /// `Invalid` if the path is too long for a rule.
     pub fn pin(path: &DrivePath) -> Result<Self> {
-        let pattern = Pattern::of_path(path)?;
+        let pattern = Pattern::from_path(path)?;
         Ok(Self { pattern, include_subfolders: true, placement: Placement::Pinned })
     }
 
-    /// Returns the path of a rule that is for a single path, and `None` for other rules.
+    /// Returns the rule's path if its pattern is a plain path, and `None` otherwise.
     pub fn path(&self) -> Option<DrivePath> {
         self.pattern.path()
     }
@@ -78,7 +80,7 @@ impl Rule {
 pub struct Decision {
     /// The placement of the path.
     pub placement: Placement,
-    /// The index of the rule that decided, from 0; `None` if no rule matched.
+    /// The zero-based index of the deciding rule, or `None` if no rule matched.
     pub rule: Option<usize>,
     /// True for an excluded folder that is shown only because something below it may be shown.
     pub is_passage: bool,
@@ -96,7 +98,7 @@ impl Decision {
 /// # Examples
 /// ```rust
 /// use larder_core::{DrivePath, NodeKind};
-/// use larder_policy::rules::{Placement, Rules};
+/// use larder_policy::selective_sync::{Placement, Rules};
 ///
 /// let rules: Rules = "exclude Videos\npin Videos/family".parse()?;
 /// let film = DrivePath::parse("/Videos/film.mkv")?;
@@ -110,8 +112,8 @@ impl Decision {
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     rules: Arc<[Rule]>,
-    /// Caches [`Rules::is_overruled`] for each rule.
-    overruled: Arc<[OnceLock<bool>]>,
+    /// Caches [`Rules::is_overridden`] for each rule.
+    overridden: Arc<[OnceLock<bool>]>,
     cost: usize,
 }
 
@@ -127,17 +129,17 @@ impl Rules {
     /// Creates the rules from a list in order.
     ///
     /// # Errors
-    /// `Invalid` for more than [`RULES_MAX`] rules.
+    /// `Invalid` for more than [`MAX_RULES`] rules.
     pub fn new(rules: Vec<Rule>) -> Result<Self> {
-        if rules.len() > RULES_MAX {
+        if rules.len() > MAX_RULES {
             return Err(Error::invalid(format!(
-                "a device can have at most {RULES_MAX} rules, not {}",
+                "a device can have at most {MAX_RULES} rules, not {}",
                 rules.len()
             )));
         }
-        let overruled = rules.iter().map(|_| OnceLock::new()).collect();
+        let overridden = rules.iter().map(|_| OnceLock::new()).collect();
         let cost = rules.iter().map(|rule| rule.pattern.cost()).fold(0, usize::saturating_add);
-        Ok(Self { rules: rules.into(), overruled, cost })
+        Ok(Self { rules: rules.into(), overridden, cost })
     }
 
     /// Returns the rules in order.
@@ -145,17 +147,17 @@ impl Rules {
         &self.rules
     }
 
-    /// Returns the cost of matching all rules against one name, in the unit of [`COST_MAX`].
+    /// Returns the cost of matching all rules against one name, in the unit of [`MAX_COST`].
     pub fn cost(&self) -> usize {
         self.cost
     }
 
-    /// Parses new rules as [`Rules::from_str`] does, and checks their cost. Rules that a device
-    /// already has are not checked again.
+    /// Parses new rules as [`Rules::from_str`] does, and checks their cost. Rules that a device already has
+    /// are not checked again.
     ///
     /// # Errors
-    /// `Invalid` if the text does not parse, and for the first rule with which the total cost
-    /// exceeds [`COST_MAX`].
+    /// `Invalid` if the text does not parse, or if the total cost exceeds [`MAX_COST`]. In that case, the
+    /// error names the first rule that goes over the limit.
     ///
     /// [`Rules::from_str`]: std::str::FromStr::from_str
     pub fn parse_checked(text: &str) -> Result<Self> {
@@ -163,7 +165,7 @@ impl Rules {
         let mut cost = 0;
         for (index, rule) in rules.iter().enumerate() {
             cost += rule.pattern.cost();
-            if cost > COST_MAX {
+            if cost > MAX_COST {
                 let number = index + 1;
                 return Err(Error::invalid(format!(
                     "rule {number}: {rule}: matching it and the rules before it takes too long; \
@@ -180,48 +182,49 @@ impl Rules {
     /// # Errors
     /// `Invalid` for a line that is not a placement followed by a pattern, and for too many rules.
     pub fn parse_stored(text: &str) -> Result<Self> {
-        Self::new(line::rules(text, line::stored_rule)?)
+        Self::new(line::rules(text, line::parse_stored_rule)?)
     }
 
     /// Returns the decision for `path`, which is of type `kind`. Matches the rules against every folder on
-    /// the path, so [`Rules::within`] is faster for many names in one folder.
+    /// the path, so [`Rules::for_folder`] is faster for many names in one folder.
     pub fn placement(&self, path: &DrivePath, kind: NodeKind) -> Decision {
         match path.names().split_last() {
-            Some((name, folder)) => self.within_names(folder).placement(name, kind),
-            None => self.within_names(&[]).folder_decision(),
+            Some((name, folder)) => self.for_folder_names(folder).placement(name, kind),
+            None => self.for_folder_names(&[]).folder_decision(),
         }
     }
 
     /// Returns a matcher for the names in `folder`.
-    pub fn within(&self, folder: &DrivePath) -> FolderRules {
-        self.within_names(folder.names())
+    pub fn for_folder(&self, folder: &DrivePath) -> FolderRules {
+        self.for_folder_names(folder.names())
     }
 
-    fn within_names(&self, names: &[Name]) -> FolderRules {
-        let mut within =
+    fn for_folder_names(&self, names: &[Name]) -> FolderRules {
+        let mut matcher =
             FolderRules { rules: self.clone(), path: MatchPath::default(), inherited: None, direct: None };
-        within.match_folder();
+        matcher.match_folder();
         for name in names {
-            within.path.push(name.as_bytes());
-            within.match_folder();
+            matcher.path.push(name.as_bytes());
+            matcher.match_folder();
         }
-        within
+        matcher
     }
 
     /// Returns true if `self` and `other` may decide differently about something below `folder`.
     pub fn may_differ_below(&self, other: &Rules, folder: &DrivePath) -> bool {
-        let same_start = self.rules.iter().zip(other.rules.iter()).take_while(|(a, b)| a == b).count();
-        let from_end = self.rules[same_start..].iter().rev().zip(other.rules[same_start..].iter().rev());
-        let same_end = from_end.take_while(|(a, b)| a == b).count();
+        let common_prefix = self.rules.iter().zip(other.rules.iter()).take_while(|(a, b)| a == b).count();
+        let from_end =
+            self.rules[common_prefix..].iter().rev().zip(other.rules[common_prefix..].iter().rev());
+        let common_suffix = from_end.take_while(|(a, b)| a == b).count();
         [self, other].into_iter().any(|rules| {
-            let within = rules.within(folder);
-            (same_start..rules.rules.len() - same_end).any(|index| within.may_decide_below(index))
+            let matcher = rules.for_folder(folder);
+            (common_prefix..rules.rules.len() - common_suffix).any(|index| matcher.may_decide_below(index))
         })
     }
 
     /// Returns true if something below `folder` may be pinned.
     pub fn may_pin_below(&self, folder: &DrivePath) -> bool {
-        self.within(folder).may_place_below(Placement::Pinned)
+        self.for_folder(folder).may_place_below(Placement::Pinned)
     }
 
     /// Returns true if there are no rules, so that every path is on-demand.
@@ -229,16 +232,16 @@ impl Rules {
         self.rules.is_empty()
     }
 
-    /// Returns the rules that come after the one at `index`, or all of them for `None`, the last one first.
-    fn after(&self, index: Option<usize>) -> impl Iterator<Item = (usize, &Rule)> {
+    /// Returns the rules after `index`, or all rules for `None`, in reverse order.
+    fn rules_after(&self, index: Option<usize>) -> impl Iterator<Item = (usize, &Rule)> {
         self.rules.iter().enumerate().skip(index.map_or(0, |index| index + 1)).rev()
     }
 
     /// Returns true if a rule names a single path, and a later rule covers that path and everything below it.
     /// Such a rule does not keep an excluded folder visible.
-    fn is_overruled(&self, index: usize) -> bool {
-        *self.overruled[index].get_or_init(|| {
-            self.rules[index].path().is_some_and(|path| self.within(&path).inherited > Some(index))
+    fn is_overridden(&self, index: usize) -> bool {
+        *self.overridden[index].get_or_init(|| {
+            self.rules[index].path().is_some_and(|path| self.for_folder(&path).inherited > Some(index))
         })
     }
 
@@ -248,7 +251,7 @@ impl Rules {
     }
 }
 
-/// The rules, matched as far as one folder. Decides about the names in it, and continues into its subfolders.
+/// The matching state for one folder. Evaluates the names in that folder and descends into its subfolders.
 #[derive(Clone, Debug)]
 pub struct FolderRules {
     rules: Rules,
@@ -267,17 +270,18 @@ impl FolderRules {
             return self.enter(name).folder_decision();
         }
         let path = self.path.join(name.as_bytes());
-        let of_folder = self.direct.or(self.inherited);
-        let own = self.rules.after(of_folder).find(|(_, rule)| rule.pattern.matches(&path, false));
-        self.rules.decision(own.map(|(index, _)| index).or(of_folder))
+        let folder_rule = self.direct.or(self.inherited);
+        let own_rule =
+            self.rules.rules_after(folder_rule).find(|(_, rule)| rule.pattern.matches(&path, false));
+        self.rules.decision(own_rule.map(|(index, _)| index).or(folder_rule))
     }
 
     /// Returns the matcher for the subfolder `name`. Takes as long as [`FolderRules::placement`].
     pub fn enter(&self, name: &Name) -> FolderRules {
-        let mut within = self.clone();
-        within.path.push(name.as_bytes());
-        within.match_folder();
-        within
+        let mut subfolder = self.clone();
+        subfolder.path.push(name.as_bytes());
+        subfolder.match_folder();
+        subfolder
     }
 
     /// Returns true if something below the folder may be hidden.
@@ -288,7 +292,7 @@ impl FolderRules {
     /// Updates `inherited` and `direct` after `path` has moved one folder down.
     fn match_folder(&mut self) {
         self.direct = None;
-        for (index, rule) in self.rules.after(self.inherited) {
+        for (index, rule) in self.rules.rules_after(self.inherited) {
             if rule.pattern.matches(&self.path, true) {
                 if rule.include_subfolders {
                     self.inherited = Some(index);
@@ -317,19 +321,19 @@ impl FolderRules {
 
     fn may_place_below(&self, placement: Placement) -> bool {
         self.rules
-            .after(None)
+            .rules_after(None)
             .any(|(index, rule)| rule.placement == placement && self.may_decide_below(index))
     }
 
-    /// Returns true if something below the folder may be shown. The last rule that hides everything there, or
-    /// that may show something there, decides.
+    /// Returns true if something below the folder may be visible. This is decided by the last rule that
+    /// either hides everything there or may show something there.
     fn may_show_below(&self) -> bool {
-        for (index, rule) in self.rules.after(self.inherited) {
+        for (index, rule) in self.rules.rules_after(self.inherited) {
             if rule.placement == Placement::Excluded {
                 if rule.include_subfolders && rule.pattern.matches_children(&self.path) {
                     return false;
                 }
-            } else if self.may_decide_below(index) && !self.rules.is_overruled(index) {
+            } else if self.may_decide_below(index) && !self.rules.is_overridden(index) {
                 return true;
             }
         }

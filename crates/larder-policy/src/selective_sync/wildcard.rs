@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use unicode_normalization::UnicodeNormalization;
 
-/// The cost of matching one name of up to 255 bytes, in the unit of [`COST_MAX`](super::COST_MAX).
+/// The cost of matching one name of up to 255 bytes, in the unit of [`MAX_COST`](super::MAX_COST).
 const NAME_COST: usize = 40;
 /// The additional cost of a pattern that has to read the whole path, however deep it is.
 const ANY_DEPTH_COST: usize = 120;
@@ -21,13 +21,13 @@ const STATES_PER_COST: usize = 8;
 /// A pattern with `*`, `?` or `[…]`.
 ///
 /// The matchers are compiled on first use, so that rules can be edited, listed and rejected as too expensive
-/// without paying for that.
+/// without the cost of compiling them.
 #[derive(Debug)]
 pub(super) struct Wildcard {
     /// The parts between the slashes, in Unicode NFC. The first is `**` if the pattern is not anchored.
     names: Vec<String>,
     /// True if the pattern ends with a slash.
-    is_for_folders: bool,
+    folders_only: bool,
     matcher: OnceLock<Gitignore>,
     /// Matches the folders that can contain a match: `/a` and `/a/b*` for the pattern `/a/b*/c`.
     ancestors: OnceLock<Gitignore>,
@@ -45,7 +45,7 @@ impl Wildcard {
         }
         Self {
             names,
-            is_for_folders: text.ends_with('/'),
+            folders_only: text.ends_with('/'),
             matcher: OnceLock::new(),
             ancestors: OnceLock::new(),
         }
@@ -63,10 +63,10 @@ impl Wildcard {
 
     /// Returns true if the pattern matches `path` itself.
     pub(super) fn matches(&self, path: &MatchPath, is_folder: bool) -> bool {
-        if path.is_root() || (self.is_for_folders && !is_folder) {
+        if path.is_root() || (self.folders_only && !is_folder) {
             return false;
         }
-        let candidate = if self.is_name_only() { Some(path.name()) } else { path.whole() };
+        let candidate = if self.is_name_only() { Some(path.name()) } else { path.full_path() };
         let Some(candidate) = candidate else { return false };
         is_match(self.matcher.get_or_init(|| compile(&[line(&self.names)])), candidate)
     }
@@ -76,7 +76,7 @@ impl Wildcard {
         if folder.is_root() || self.names[0] == "**" {
             return true;
         }
-        let Some(folder) = folder.whole() else { return false };
+        let Some(folder) = folder.full_path() else { return false };
         is_match(self.ancestors.get_or_init(|| compile(&self.ancestor_lines())), folder)
     }
 
@@ -87,11 +87,11 @@ impl Wildcard {
         accepts_any_name && self.matches(&folder.join(b"x"), false)
     }
 
-    /// Estimates the time and memory that matching takes, in the unit of [`COST_MAX`](super::COST_MAX).
+    /// Estimates the time and memory that matching takes, in the unit of [`MAX_COST`](super::MAX_COST).
     ///
-    /// The matcher is a lazily built DFA. Its size doubles with each position that it cannot tell from the
-    /// input alone, such as every `?` in `*a????????`. The estimate is high for such patterns, so that they
-    /// cannot fill the server's memory.
+    /// The matcher is a lazily built DFA. Its size doubles with each pattern element whose position in the
+    /// input is ambiguous, such as every `?` in `*a????????`. The estimate is high for such patterns, so that
+    /// they cannot fill the server's memory.
     pub(super) fn cost(&self) -> usize {
         let names = if self.is_name_only() { &self.names[self.names.len() - 1..] } else { &self.names[..] };
         let text = names.join("/");
@@ -118,10 +118,11 @@ impl Wildcard {
     }
 }
 
-/// Returns a line of a .gitignore file. The leading slash keeps `!` and `#` literal.
+/// Formats `names` as a line of a .gitignore file. The leading slash keeps `!` and `#` literal.
 fn line(names: &[String]) -> String {
     let mut line = format!("/{}", names.join("/"));
-    // gitignore drops trailing spaces unless they are escaped. In a rule they were quoted on purpose.
+    // gitignore drops trailing spaces unless they are escaped. A trailing space in a rule was quoted on
+    // purpose, so escape it.
     if let Some(rest) = line.strip_suffix(' ')
         && (rest.len() - rest.trim_end_matches('\\').len()).is_multiple_of(2)
     {

@@ -1,20 +1,21 @@
-//! The state of one transfer, and how it changes. It checks no permission: `parties` does.
-//! `larder_team::transfers` stores each change.
+//! The state machine for one transfer. Permissions are checked in `roles`, and `larder_services::transfers`
+//! persists each change.
 
 use super::TransferState;
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorCode, Result};
 use serde::{Deserialize, Serialize};
 
-/// The most sources that a transfer knows, and the most that may send wrong content before it fails.
-const SOURCES_MAX: usize = 16;
+/// Maximum number of sources that a transfer tracks. The transfer also fails once this many sources have been
+/// rejected.
+const MAX_SOURCES: usize = 16;
 
 /// The source of a transfer's content.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TransferSource {
-    /// The server stores it.
+    /// The content is stored on the server.
     Server,
-    /// The device with this id has it.
+    /// The content is hosted on the device with this id.
     Device(String),
 }
 
@@ -33,21 +34,21 @@ impl TransferSource {
 pub enum TransferInput {
     /// The receiver has verified this many bytes of the file.
     Arrived(u64),
-    /// The present source cannot send the file, or sent wrong content, for this reason.
+    /// The current source cannot send the file, or sent corrupt content. Carries the reason.
     Rejected(String),
-    /// The receiver gives up, for this reason, such as a full disk. That is not the fault of a source.
-    GivenUp(String),
-    /// A user pauses it.
+    /// The receiver gave up for a reason that is not the source's fault, such as a full disk.
+    Aborted(String),
+    /// A user pauses the transfer.
     Pause,
-    /// A user lets it go on.
+    /// A user resumes the transfer.
     Resume,
-    /// A user ends it.
+    /// A user cancels the transfer.
     Cancel,
-    /// A source that has the file can be reached.
+    /// A source that has the file became reachable.
     Online(TransferSource),
-    /// A source can no longer be reached.
+    /// A source became unreachable.
     Offline(TransferSource),
-    /// Its time is over.
+    /// The transfer's deadline passed.
     Expired,
 }
 
@@ -55,18 +56,18 @@ pub enum TransferInput {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferEvent {
-    /// Bytes begin to move, also after a pause or from another source. Each `Completed` follows such a start,
-    /// with nothing but progress in between.
+    /// Data started flowing, including after a pause or a change of source. Every `Completed` is preceded by
+    /// `Started`, with only `Progress` events in between.
     Started,
     /// More bytes have arrived.
     Progress,
-    /// A user has paused it.
+    /// A user paused the transfer.
     Paused,
     /// The receiver has the whole file.
     Completed,
-    /// It ended without the whole file.
+    /// The transfer stopped before the whole file arrived.
     Failed,
-    /// A user has ended it.
+    /// A user canceled the transfer.
     Cancelled,
 }
 
@@ -88,21 +89,37 @@ pub struct FileTransfer {
     state: TransferState,
     total_bytes: u64,
     done_bytes: u64,
-    /// The sources that can be reached, best first. The first one sends the file.
+    /// The reachable sources, best first. The first source is the one in use.
     sources: Vec<TransferSource>,
-    /// The sources that could not send the right content.
+    /// The sources that failed to deliver the correct content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    rejected: Vec<TransferSource>,
-    /// Why it failed.
+    #[serde(rename = "rejected")]
+    rejected_sources: Vec<TransferSource>,
+    /// The failure reason, if the transfer failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
+    /// The code of the failure. Records written before codes existed do not have it.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "ErrorCode::deserialize_known"
+    )]
+    code: Option<ErrorCode>,
 }
 
 impl FileTransfer {
-    /// Creates the transfer of a file of `total_bytes`. `sources` are those that can be reached, best first.
+    /// Creates a transfer for a file of `total_bytes`. `sources` lists the reachable sources, best first.
     pub fn new(total_bytes: u64, sources: Vec<TransferSource>) -> Self {
         let state = TransferState::Pending;
-        Self { state, total_bytes, done_bytes: 0, sources, rejected: Vec::new(), reason: None }
+        Self {
+            state,
+            total_bytes,
+            done_bytes: 0,
+            sources,
+            rejected_sources: Vec::new(),
+            reason: None,
+            code: None,
+        }
     }
 
     /// Returns the state.
@@ -115,75 +132,88 @@ impl FileTransfer {
         self.total_bytes
     }
 
-    /// Returns how much of the file the receiver has. It never shrinks.
+    /// Returns the number of bytes that the receiver has. This never decreases.
     pub fn done_bytes(&self) -> u64 {
         self.done_bytes
     }
 
-    /// Returns the source that sends the file, or `None` while none can be reached.
+    /// Returns the current source, or `None` if no source is reachable.
     pub fn source(&self) -> Option<&TransferSource> {
         self.sources.first()
     }
 
-    /// Returns the sources that could not send the right content. They are not used again.
-    pub fn rejected(&self) -> &[TransferSource] {
-        &self.rejected
+    /// Returns the sources that failed to deliver the correct content. They are not used again.
+    pub fn rejected_sources(&self) -> &[TransferSource] {
+        &self.rejected_sources
     }
 
-    /// Leaves out the sources that `earlier` has rejected: a transfer of the same content, which this one
+    /// Inherits the rejected sources of `earlier`, a transfer of the same content that this transfer
     /// replaces.
-    pub fn adopt_rejected(&mut self, earlier: &FileTransfer) {
-        self.rejected.clone_from(&earlier.rejected);
-        self.sources.retain(|source| !self.rejected.contains(source));
+    pub fn inherit_rejected(&mut self, earlier: &FileTransfer) {
+        self.rejected_sources.clone_from(&earlier.rejected_sources);
+        self.sources.retain(|source| !self.rejected_sources.contains(source));
     }
 
-    /// Returns why it failed.
+    /// Returns the failure reason, if the transfer failed.
     pub fn reason(&self) -> Option<&str> {
         self.reason.as_deref()
     }
 
-    /// Restores progress that was not stored with the rest.
+    /// Returns the code of a failed or cancelled transfer, and `None` in every other state.
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        match self.state {
+            TransferState::Failed => Some(self.code.unwrap_or(ErrorCode::TransferFailed)),
+            TransferState::Cancelled => Some(ErrorCode::TransferCancelled),
+            _ => None,
+        }
+    }
+
+    /// Restores progress that was not persisted along with the rest of the state.
     pub fn restore_progress(&mut self, done_bytes: u64) {
         self.done_bytes = self.done_bytes.max(done_bytes.min(self.total_bytes));
     }
 
-    /// Applies an input. Returns the events for the log, in order.
+    /// Applies an input, and returns the events to log, in order.
     ///
     /// # Errors
-    /// `Conflict` for an order of a user about a transfer that has ended in another way.
+    /// `Conflict` if a user pauses or resumes a finished transfer, or cancels a transfer that has already
+    /// completed or failed.
     pub fn handle(&mut self, input: TransferInput) -> Result<Vec<TransferEvent>> {
         let before = self.state;
-        if before.has_ended() {
-            let is_late = match input {
+        if before.is_finished() {
+            let is_too_late = match input {
                 TransferInput::Pause | TransferInput::Resume => true,
                 TransferInput::Cancel => before != TransferState::Cancelled,
-                // Reports may have been on their way.
+                // Ignore all other inputs, because reports may still have been in flight when the transfer
+                // finished.
                 _ => false,
             };
-            if is_late {
-                return Err(
-                    Error::conflict("the transfer has ended").advise("`larder admin transfers` says how")
-                );
+            if is_too_late {
+                return Err(Error::conflict("the transfer has ended")
+                    .with_hint("`larder admin transfers` shows its outcome"));
             }
             return Ok(Vec::new());
         }
         match input {
-            TransferInput::Arrived(bytes) => return Ok(self.arrived(bytes)),
-            TransferInput::Rejected(reason) => self.reject(reason),
-            TransferInput::GivenUp(reason) => self.fail(reason),
+            TransferInput::Arrived(bytes) => return Ok(self.on_arrived(bytes)),
+            TransferInput::Rejected(reason) => self.reject_source(reason),
+            TransferInput::Aborted(reason) => self.fail(ErrorCode::TransferFailed, reason),
             TransferInput::Pause => self.state = TransferState::Paused,
             TransferInput::Resume if before == TransferState::Paused => self.state = TransferState::Pending,
             TransferInput::Resume => {}
             TransferInput::Cancel => self.state = TransferState::Cancelled,
-            TransferInput::Online(source) => self.add(source),
-            TransferInput::Offline(source) => self.remove(&source),
+            TransferInput::Online(source) => self.add_source(source),
+            TransferInput::Offline(source) => self.remove_source(&source),
             TransferInput::Expired if self.sources.is_empty() => {
-                self.fail("no device that has the file could be reached in time".to_owned());
+                let reason = "no device that has the file could be reached in time";
+                self.fail(ErrorCode::SourceUnreachable, reason.to_owned());
             }
-            TransferInput::Expired => self.fail("the file did not arrive in time".to_owned()),
+            TransferInput::Expired => {
+                self.fail(ErrorCode::TransferExpired, "the file did not arrive in time".to_owned())
+            }
         }
         let event = match self.state {
-            now if now == before => None,
+            state if state == before => None,
             TransferState::Paused => Some(TransferEvent::Paused),
             TransferState::Cancelled => Some(TransferEvent::Cancelled),
             TransferState::Failed => Some(TransferEvent::Failed),
@@ -192,18 +222,19 @@ impl FileTransfer {
         Ok(event.into_iter().collect())
     }
 
-    fn arrived(&mut self, bytes: u64) -> Vec<TransferEvent> {
+    fn on_arrived(&mut self, bytes: u64) -> Vec<TransferEvent> {
         let before_bytes = self.done_bytes;
         self.restore_progress(bytes);
-        let is_whole = self.done_bytes == self.total_bytes;
+        let is_complete = self.done_bytes == self.total_bytes;
         let mut events = Vec::new();
         let may_start = self.state == TransferState::Pending && !self.sources.is_empty();
-        // The rest may have come during a pause, or from an unknown source.
-        if may_start || (is_whole && self.state != TransferState::InProgress) {
+        // The last bytes may have arrived during a pause, or from an unknown source. `Started` must still
+        // precede `Completed` in that case.
+        if may_start || (is_complete && self.state != TransferState::InProgress) {
             self.state = TransferState::InProgress;
             events.push(TransferEvent::Started);
         }
-        if is_whole {
+        if is_complete {
             self.state = TransferState::Completed;
             events.push(TransferEvent::Completed);
         } else if self.done_bytes > before_bytes && self.state == TransferState::InProgress {
@@ -212,27 +243,27 @@ impl FileTransfer {
         events
     }
 
-    fn add(&mut self, source: TransferSource) {
-        let is_known = self.sources.contains(&source) || self.rejected.contains(&source);
-        if !is_known && self.sources.len() < SOURCES_MAX {
+    fn add_source(&mut self, source: TransferSource) {
+        let is_known = self.sources.contains(&source) || self.rejected_sources.contains(&source);
+        if !is_known && self.sources.len() < MAX_SOURCES {
             self.sources.push(source);
         }
     }
 
-    fn remove(&mut self, source: &TransferSource) {
+    fn remove_source(&mut self, source: &TransferSource) {
         if self.source() == Some(source) {
             self.wait_for_source();
         }
         self.sources.retain(|other| other != source);
     }
 
-    /// Goes on with another source, or fails if there is none.
-    fn reject(&mut self, reason: String) {
+    /// Switches to the next source, or fails if there is none.
+    fn reject_source(&mut self, reason: String) {
         if !self.sources.is_empty() {
-            self.rejected.push(self.sources.remove(0));
+            self.rejected_sources.push(self.sources.remove(0));
         }
-        if self.sources.is_empty() || self.rejected.len() >= SOURCES_MAX {
-            self.fail(reason);
+        if self.sources.is_empty() || self.rejected_sources.len() >= MAX_SOURCES {
+            self.fail(ErrorCode::SourceFailed, reason);
         } else {
             self.wait_for_source();
         }
@@ -244,7 +275,8 @@ impl FileTransfer {
         }
     }
 
-    fn fail(&mut self, reason: String) {
+    fn fail(&mut self, code: ErrorCode, reason: String) {
+        self.code = Some(code);
         self.state = TransferState::Failed;
         self.reason = Some(reason);
     }

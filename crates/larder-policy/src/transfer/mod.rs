@@ -1,31 +1,33 @@
-//! Transfers: a file on its way from a source to a receiver.
+//! File transfers from a source to a receiver.
 //!
-//! [`FileTransfer`] is a pure state machine. The caller passes what happened to [`FileTransfer::handle`], and
-//! gets the events for the log of the transfer. [`Parties`] says who may do what, [`TransferMeter`] how often
-//! progress is worth a report, and [`Patience`] how long a receiver or a sender waits for a lost server.
+//! [`FileTransfer`] is a pure state machine: the caller passes inputs to [`FileTransfer::handle`] and gets
+//! back events for the transfer's log. [`TransferRoles`] checks permissions, [`TransferMeter`] limits the
+//! rate of progress reports, and [`RetryDeadline`] decides how long a receiver or sender waits for an
+//! unreachable server.
 //!
-//! | state | leaves it |
+//! | state | exited when |
 //! |---|---|
-//! | pending | with the first bytes, if there is a source; with the whole file |
-//! | in progress | at the end; when its source is lost or sent wrong content |
-//! | paused | when it is resumed; with the whole file |
-//! | completed, failed, cancelled | never |
+//! | pending | the first bytes arrive and there is a source, or the whole file arrives |
+//! | in progress | the whole file arrives, or the source is lost or sends corrupt content |
+//! | paused | the transfer is resumed, or the whole file arrives |
+//! | completed, failed, canceled | never |
 //!
-//! Each of the first three also ends when it expires, is cancelled, or the receiver gives up.
+//! The first three states are also exited if the transfer expires or is canceled, or if the receiver gives
+//! up.
 //!
-//! The fetches of a device have the same [`TransferState`], and a [`TransferScope`] and a
+//! A device's fetches use the same [`TransferState`], together with a [`TransferScope`] and a
 //! [`TransferProgress`]. The order of their chunks is decided by [`plan`](crate::plan).
 //!
-//! See `docs/decisions/0310-receivers-report-what-they-have-verified.md`.
+//! See `docs/decisions/0310-transfer-state-machine.md`.
 
+mod deadline;
 mod file_transfer;
 mod meter;
-mod parties;
-mod patience;
-mod terms;
+mod roles;
+mod types;
 
+pub use deadline::RetryDeadline;
 pub use file_transfer::{FileTransfer, TransferEvent, TransferInput, TransferSource};
-pub use meter::{TransferMeter, fine_percent_of, percent_of};
-pub use parties::Parties;
-pub use patience::Patience;
-pub use terms::{Amount, TransferProgress, TransferScope, TransferState};
+pub use meter::{TransferMeter, percent_of, precise_percent_of};
+pub use roles::TransferRoles;
+pub use types::{Amount, TransferProgress, TransferScope, TransferState};

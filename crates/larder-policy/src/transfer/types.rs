@@ -1,10 +1,10 @@
-//! The scope, the state and the progress of transfers. The planner, the fetches of a device, the transfers of
-//! a server and the commands all use these.
+//! Scope, state and progress types for transfers, shared by the planner, device fetches, server transfers and
+//! the CLI.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The transfers that an order applies to. `T` selects some of them: a path, a node or a job.
+/// The transfers that a command applies to. `T` is the selector: a path, a node or a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TransferScope<T> {
@@ -20,10 +20,10 @@ pub enum TransferScope<T> {
 }
 
 impl<T> TransferScope<T> {
-    /// Returns the same scope, selected in another way: by the node of its path, for example.
-    pub fn try_map<U, E>(self, find: impl FnOnce(T) -> Result<U, E>) -> Result<TransferScope<U>, E> {
+    /// Converts the selector, for example from a path to its node.
+    pub fn try_map<U, E>(self, convert: impl FnOnce(T) -> Result<U, E>) -> Result<TransferScope<U>, E> {
         Ok(match self {
-            Self::Only(selected) => TransferScope::Only(find(selected)?),
+            Self::Only(selected) => TransferScope::Only(convert(selected)?),
             Self::All => TransferScope::All,
             Self::Down => TransferScope::Down,
             Self::Up => TransferScope::Up,
@@ -31,27 +31,27 @@ impl<T> TransferScope<T> {
     }
 }
 
-/// The state of a transfer. A server stores the position in this list, so add states at the end.
+/// The state of a transfer. Servers persist the variant index, so new states must be added at the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferState {
-    /// Bytes are moving.
+    /// Data is being transferred.
     InProgress,
-    /// It waits for a source, for its turn or for its first bytes.
+    /// Waiting for a source, for a turn, or for the first bytes.
     #[default]
     Pending,
-    /// A user has paused it.
+    /// Paused by a user.
     Paused,
-    /// It ended, and a part of the file is missing.
+    /// Stopped before the whole file arrived.
     Failed,
-    /// A user has ended it.
+    /// Canceled by a user.
     Cancelled,
     /// The receiver has the whole file.
     Completed,
 }
 
 impl TransferState {
-    /// All states, in their order.
+    /// All states, in declaration order.
     pub const ALL: [TransferState; 6] = [
         TransferState::InProgress,
         TransferState::Pending,
@@ -61,8 +61,8 @@ impl TransferState {
         TransferState::Completed,
     ];
 
-    /// Returns the word that commands show for a fetch in this state. Other programs read these words.
-    pub fn word(self) -> &'static str {
+    /// Returns the name that the CLI shows for a fetch in this state. Other programs parse these names.
+    pub fn as_str(self) -> &'static str {
         match self {
             TransferState::InProgress => "active",
             TransferState::Pending => "queued",
@@ -74,7 +74,7 @@ impl TransferState {
     }
 
     /// Returns true for a final state.
-    pub fn has_ended(self) -> bool {
+    pub fn is_finished(self) -> bool {
         matches!(self, TransferState::Failed | TransferState::Cancelled | TransferState::Completed)
     }
 }
@@ -82,9 +82,9 @@ impl TransferState {
 /// A number of bytes and of chunks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Bytes of the file that they cover.
+    /// The number of file bytes that the chunks cover.
     pub bytes: u64,
-    /// Chunks, each counted once.
+    /// The number of distinct chunks.
     pub chunks: u64,
 }
 
@@ -101,24 +101,24 @@ impl Amount {
 /// The progress of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TransferProgress {
-    /// Its state.
+    /// The current state.
     pub state: TransferState,
-    /// The part that is there.
+    /// The amount transferred so far.
     pub done: Amount,
-    /// The whole, including `done`; `chunks` is 0 until their number is known.
+    /// The total amount, including `done`. `chunks` is 0 until the chunk count is known.
     pub total: Amount,
     /// Bytes per second over the last ten seconds.
     pub speed_bytes_per_s: f64,
 }
 
 impl TransferProgress {
-    /// Returns the bytes that are not there yet.
-    pub fn left_bytes(&self) -> u64 {
+    /// Returns the number of bytes remaining.
+    pub fn remaining_bytes(&self) -> u64 {
         self.total.bytes.saturating_sub(self.done.bytes)
     }
 
-    /// Returns the time left at the present speed; `None` while nothing moves.
-    pub fn left(&self) -> Option<Duration> {
-        Duration::try_from_secs_f64(self.left_bytes() as f64 / self.speed_bytes_per_s).ok()
+    /// Returns the time remaining at the current speed, or `None` if the speed is zero.
+    pub fn time_remaining(&self) -> Option<Duration> {
+        Duration::try_from_secs_f64(self.remaining_bytes() as f64 / self.speed_bytes_per_s).ok()
     }
 }

@@ -1,49 +1,50 @@
-//! Tests of the folder sync's decisions: one per promise, and random histories of two folders.
+//! Tests folder sync planning: one test per guarantee, plus random histories of two folders.
 
 mod disk;
 mod events;
 mod history;
 
-use larder_core::{ErrorKind, Head, Result, Timestamp};
+use larder_core::{ErrorKind, ManifestRoot, Result, Timestamp};
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::folder_sync::{
-    Attributes, Item, ItemContent, ItemCounts, ItemId, MaxDelete, Options, Row, Rows, SecondNames, SideState,
-    Stamp, SyncAction, Synced, TreePath, plan, renames, unread,
+    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemCounts, ItemId, LocalAliases, MaxDelete,
+    Options, Row, Rows, SideState, SyncAction, TreePath, detect_renames, files_to_read, plan,
 };
 
 /// Returns an item with this number and content.
 fn item(number: u64, content: ItemContent) -> Item {
-    let id = ItemId { number, born: Timestamp::default() };
-    Item { id, content, attributes: Attributes::default(), is_linked: false }
+    let id = ItemId { number, birth_time: Timestamp::default() };
+    Item { id, content, attributes: Attributes::default(), has_hard_links: false }
 }
 
-/// Returns the content that is known by this number, which is also its size.
-fn text(size_bytes: u64) -> ItemContent {
-    ItemContent::File(Head { size_bytes, allocated_bytes: size_bytes, ..Head::default() })
+/// Returns file content that is identified by its size.
+fn file_content(size_bytes: u64) -> ItemContent {
+    ItemContent::File(ManifestRoot { size_bytes, allocated_bytes: size_bytes, ..ManifestRoot::default() })
 }
 
-/// Returns the state of a local item. Its ctime differs with any of its attributes.
-fn stamp(item: &Item) -> Stamp {
+/// Returns the change token of a local item. A file's ctime changes whenever any of its attributes does.
+fn change_token_of(item: &Item) -> ChangeToken {
     let Attributes { mode, mtime, ref xattrs } = item.attributes;
     let value = xattrs.first().map_or(0, |(_, value)| value.len() as i64);
     let ctime =
         if item.content.is_folder() { 0 } else { 1 + mtime.0 + (value << 32) + (i64::from(mode) << 48) };
-    Stamp { id: item.id, size_bytes: item.content.size_bytes(), mode, mtime, ctime: Timestamp(ctime) }
+    ChangeToken { id: item.id, size_bytes: item.content.size_bytes(), mode, mtime, ctime: Timestamp(ctime) }
 }
 
-/// Returns a path that has changed since both sides had `base`.
-fn changed(base: &Item, local: SideState, remote: SideState) -> Row {
-    let stamp = if let SideState::Is(item) = &local { stamp(item) } else { Stamp::default() };
-    Row { base: Some(synced(base)), local, remote, stamp }
+/// Returns the row for a path that has changed since both sides had `base`.
+fn changed_row(base: &Item, local: SideState, remote: SideState) -> Row {
+    let change_token =
+        if let SideState::Is(item) = &local { change_token_of(item) } else { ChangeToken::default() };
+    Row { base: Some(synced(base)), local, remote, change_token }
 }
 
-fn synced(item: &Item) -> Synced {
-    Synced { local: stamp(item), remote: item.clone() }
+fn synced(item: &Item) -> CommonState {
+    CommonState { local: change_token_of(item), remote: item.clone() }
 }
 
-/// Returns a path that never was on both sides.
-fn new(local: SideState, remote: SideState) -> Row {
-    Row { base: None, local, remote, stamp: Stamp::default() }
+/// Returns the row for a path that has no common state.
+fn new_row(local: SideState, remote: SideState) -> Row {
+    Row { base: None, local, remote, change_token: ChangeToken::default() }
 }
 
 fn rows<const N: usize>(rows: [(&str, Row); N]) -> Rows {
@@ -55,16 +56,16 @@ fn path(path: &str) -> TreePath {
 }
 
 fn options(policy: ConflictPolicy, sync_deletions: bool) -> Options {
-    Options { policy, sync_deletions, device: "laptop".to_owned(), is_first: false }
+    Options { policy, sync_deletions, device: "laptop".to_owned(), is_first_sync: false }
 }
 
 #[test]
-fn a_first_run_copies_what_either_side_lacks() {
+fn first_run_copies_missing_items_both_ways() {
     let rows = rows([
-        ("both", new(SideState::Is(item(1, text(1))), SideState::Is(item(2, text(1))))),
-        ("here", new(SideState::Is(item(3, ItemContent::Folder)), SideState::Same)),
-        ("here/a", new(SideState::Is(item(4, text(2))), SideState::Same)),
-        ("there", new(SideState::Same, SideState::Is(item(5, text(3))))),
+        ("both", new_row(SideState::Is(item(1, file_content(1))), SideState::Is(item(2, file_content(1))))),
+        ("here", new_row(SideState::Is(item(3, ItemContent::Folder)), SideState::Same)),
+        ("here/a", new_row(SideState::Is(item(4, file_content(2))), SideState::Same)),
+        ("there", new_row(SideState::Same, SideState::Is(item(5, file_content(3))))),
     ]);
     let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
     let expected = [
@@ -78,8 +79,11 @@ fn a_first_run_copies_what_either_side_lacks() {
 }
 
 #[test]
-fn a_first_run_keeps_both_of_two_contents() {
-    let rows = rows([("a", new(SideState::Is(item(1, text(1))), SideState::Is(item(2, text(2)))))]);
+fn first_run_keeps_both_versions_of_a_differing_file() {
+    let rows = rows([(
+        "a",
+        new_row(SideState::Is(item(1, file_content(1))), SideState::Is(item(2, file_content(2)))),
+    )]);
     for sync_deletions in [false, true] {
         let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, sync_deletions));
         assert!(matches!(&plan.actions[..], [SyncAction::SetAside { .. }]), "{plan:?}");
@@ -90,37 +94,38 @@ fn a_first_run_keeps_both_of_two_contents() {
 #[test]
 fn both_sides_keep_their_extended_attributes() {
     let tagged = |names: &[&str]| {
-        let mut file = item(1, text(1));
+        let mut file = item(1, file_content(1));
         file.attributes.xattrs = names.iter().map(|name| (path(name), path(name))).collect();
         file
     };
     let [local, remote] = [tagged(&["both", "here"]), tagged(&["both", "there"])];
-    let all = tagged(&["both", "here", "there"]);
-    let now = || (SideState::Is(local.clone()), SideState::Is(remote.clone()));
-    // Once without a common state, and once after both sides have added and removed some.
+    let merged = tagged(&["both", "here", "there"]);
+    let current_states = || (SideState::Is(local.clone()), SideState::Is(remote.clone()));
+    // Once without a common state, and once after both sides have added and removed attributes.
     for base in [None, Some(synced(&tagged(&["both", "gone"])))] {
-        let (local, remote) = now();
-        let row = Row { base, stamp: stamp(&tagged(&[])), local, remote };
+        let (local, remote) = current_states();
+        let row = Row { base, change_token: change_token_of(&tagged(&[])), local, remote };
         for on in Side::BOTH {
-            assert_eq!(row.wanted_attributes(on), all.attributes);
+            assert_eq!(row.wanted_attributes(on), merged.attributes);
         }
     }
-    // The server gets the rest in the next round.
-    let (here, there) = now();
-    let after = new(here, there).synced_after_copy(Side::Local, stamp(&all), remote.clone());
-    let next = Row { base: Some(after), local: SideState::Is(all.clone()), ..Row::default() };
-    assert_eq!(next.wanted_attributes(Side::Remote).xattrs, all.attributes.xattrs);
+    // The server receives the remaining attributes in the next round.
+    let (here, there) = current_states();
+    let after = new_row(here, there).synced_after_copy(Side::Local, change_token_of(&merged), remote.clone());
+    let next = Row { base: Some(after), local: SideState::Is(merged.clone()), ..Row::default() };
+    assert_eq!(next.wanted_attributes(Side::Remote).xattrs, merged.attributes.xattrs);
     let plan = plan(&rows([("a", next)]), &options(ConflictPolicy::KeepBoth, true));
     assert_eq!(plan.actions, [SyncAction::Copy(Side::Remote, path("a"))]);
 }
 
 #[test]
 fn a_change_wins_over_the_deletion_of_its_folder() {
-    let [folder, old, other] = [item(1, ItemContent::Folder), item(2, text(1)), item(3, text(2))];
+    let [folder, old, other] =
+        [item(1, ItemContent::Folder), item(2, file_content(1)), item(3, file_content(2))];
     let rows = rows([
-        ("a", changed(&folder, SideState::Same, SideState::Gone)),
-        ("a/changed", changed(&old, SideState::Is(item(2, text(3))), SideState::Gone)),
-        ("a/other", changed(&other, SideState::Same, SideState::Gone)),
+        ("a", changed_row(&folder, SideState::Same, SideState::Gone)),
+        ("a/changed", changed_row(&old, SideState::Is(item(2, file_content(3))), SideState::Gone)),
+        ("a/other", changed_row(&other, SideState::Same, SideState::Gone)),
     ]);
     let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
     let expected = [
@@ -133,7 +138,7 @@ fn a_change_wins_over_the_deletion_of_its_folder() {
 
 #[test]
 fn deleted_files_stay_on_the_other_side_by_default() {
-    let rows = rows([("a", changed(&item(1, text(1)), SideState::Gone, SideState::Same))]);
+    let rows = rows([("a", changed_row(&item(1, file_content(1)), SideState::Gone, SideState::Same))]);
     let kept = plan(&rows, &options(ConflictPolicy::KeepBoth, false));
     assert_eq!((kept.actions, kept.kept_files), (Vec::new(), 1));
     let deleted = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
@@ -141,45 +146,46 @@ fn deleted_files_stay_on_the_other_side_by_default() {
 }
 
 #[test]
-fn a_file_that_came_back_after_an_interrupted_deletion_stays() {
+fn file_restored_after_an_interrupted_deletion_is_kept() {
     for on in Side::BOTH {
-        let file = item(1, text(1));
-        // The run has deleted it on the other side, and was interrupted before it recorded that.
-        let mut row = changed(&file, SideState::Is(file.clone()), SideState::Gone);
+        let file = item(1, file_content(1));
+        // The run deleted the file on the other side, and was interrupted before recording the deletion.
+        let mut row = changed_row(&file, SideState::Is(file.clone()), SideState::Gone);
         if on == Side::Remote {
             std::mem::swap(&mut row.local, &mut row.remote);
         }
-        row.base = row.base.map(|base| base.gone_on(on));
+        row.base = row.base.map(|base| base.mark_gone(on));
         let plan = plan(&rows([("a", row)]), &options(ConflictPolicy::KeepBoth, true));
         assert_eq!(plan.actions, [SyncAction::Copy(on.other(), path("a"))]);
     }
 }
 
 #[test]
-fn an_unknown_item_and_its_folder_stay() {
+fn unreadable_item_and_its_folder_are_kept() {
     let rows = rows([
-        ("a", changed(&item(1, ItemContent::Folder), SideState::Same, SideState::Gone)),
-        ("a/secret", changed(&item(2, text(1)), SideState::Unknown, SideState::Gone)),
+        ("a", changed_row(&item(1, ItemContent::Folder), SideState::Same, SideState::Gone)),
+        ("a/secret", changed_row(&item(2, file_content(1)), SideState::Unknown, SideState::Gone)),
     ]);
     assert!(plan(&rows, &options(ConflictPolicy::KeepServer, true)).actions.is_empty());
 }
 
 #[test]
-fn an_item_that_is_left_alone_brings_no_folder_back() {
+fn skipped_item_does_not_recreate_its_folder() {
     let mut rows = rows([
-        ("a", changed(&item(1, ItemContent::Folder), SideState::Gone, SideState::Same)),
-        ("a/locked", changed(&item(2, text(1)), SideState::Gone, SideState::Same)),
+        ("a", changed_row(&item(1, ItemContent::Folder), SideState::Gone, SideState::Same)),
+        ("a/locked", changed_row(&item(2, file_content(1)), SideState::Gone, SideState::Same)),
     ]);
-    rows.get_mut(&path("a/locked")).expect("there is a row").leave_alone();
+    rows.get_mut(&path("a/locked")).expect("there is a row").skip();
     assert!(plan(&rows, &options(ConflictPolicy::KeepBoth, true)).actions.is_empty());
 }
 
 #[test]
-fn each_policy_decides_about_two_changes() {
-    let mut newer = item(1, text(2));
+fn each_policy_resolves_concurrent_edits() {
+    let mut newer = item(1, file_content(2));
     newer.attributes.mtime = Timestamp(1);
-    let older = item(1, text(3));
-    let rows = rows([("a.txt", changed(&item(1, text(1)), SideState::Is(newer), SideState::Is(older)))]);
+    let older = item(1, file_content(3));
+    let rows =
+        rows([("a.txt", changed_row(&item(1, file_content(1)), SideState::Is(newer), SideState::Is(older)))]);
     let decided = |policy| {
         let mut plan = plan(&rows, &options(policy, false));
         assert!(plan.conflicts.contains(&path("a.txt")), "{policy:?}");
@@ -198,57 +204,67 @@ fn each_policy_decides_about_two_changes() {
 
 #[test]
 fn a_moved_folder_is_one_rename() {
-    let [folder, file] = [item(1, ItemContent::Folder), item(2, text(1))];
+    let [folder, file] = [item(1, ItemContent::Folder), item(2, file_content(1))];
     let rows = rows([
-        ("new", new(SideState::Is(item(3, ItemContent::Folder)), SideState::Same)),
-        ("new/b", new(SideState::Is(folder.clone()), SideState::Same)),
-        ("new/b/file", new(SideState::Is(file.clone()), SideState::Same)),
-        ("old", changed(&folder, SideState::Gone, SideState::Same)),
-        ("old/file", changed(&file, SideState::Gone, SideState::Same)),
+        ("new", new_row(SideState::Is(item(3, ItemContent::Folder)), SideState::Same)),
+        ("new/b", new_row(SideState::Is(folder.clone()), SideState::Same)),
+        ("new/b/file", new_row(SideState::Is(file.clone()), SideState::Same)),
+        ("old", changed_row(&folder, SideState::Gone, SideState::Same)),
+        ("old/file", changed_row(&file, SideState::Gone, SideState::Same)),
     ]);
-    let [was, from, to] = ["old", "old", "new/b"].map(path);
+    let [base_path, from, to] = ["old", "old", "new/b"].map(path);
     let expected = [
         SyncAction::MakeFolder(Side::Remote, path("new")),
-        SyncAction::Rename { on: Side::Remote, was, from, to },
+        SyncAction::Rename { on: Side::Remote, base_path, from, to },
     ];
-    assert_eq!(renames(&rows), expected);
+    assert_eq!(detect_renames(&rows), expected);
 }
 
 #[test]
-fn only_files_that_decide_something_are_read() {
+fn reads_only_files_that_affect_the_plan() {
     let unread_file = |number, size_bytes| SideState::Is(item(number, ItemContent::Unread(size_bytes)));
     let rows = rows([
-        ("changed", changed(&item(1, text(1)), unread_file(1, 2), SideState::Same)),
-        ("changed on both", changed(&item(2, text(1)), unread_file(2, 2), SideState::Is(item(2, text(3))))),
-        ("deleted", changed(&item(3, text(4)), SideState::Gone, SideState::Same)),
-        ("moved", new(unread_file(3, 4), SideState::Same)),
-        ("moved to another disk and back", new(unread_file(4, 4), SideState::Same)),
-        ("new", new(unread_file(5, 5), SideState::Same)),
+        ("changed", changed_row(&item(1, file_content(1)), unread_file(1, 2), SideState::Same)),
+        (
+            "changed on both",
+            changed_row(
+                &item(2, file_content(1)),
+                unread_file(2, 2),
+                SideState::Is(item(2, file_content(3))),
+            ),
+        ),
+        ("deleted", changed_row(&item(3, file_content(4)), SideState::Gone, SideState::Same)),
+        ("moved", new_row(unread_file(3, 4), SideState::Same)),
+        ("moved to another disk and back", new_row(unread_file(4, 4), SideState::Same)),
+        ("new", new_row(unread_file(5, 5), SideState::Same)),
     ]);
-    assert_eq!(unread(&rows), ["changed on both", "moved to another disk and back"].map(path));
+    assert_eq!(files_to_read(&rows), ["changed on both", "moved to another disk and back"].map(path));
 }
 
 #[test]
-fn a_second_name_ends_when_a_user_gives_the_own_one() {
-    let mut names = SecondNames::default();
-    names.set(path("in/A"), Some(path("A (name conflict)")));
-    assert_eq!(&*names.place(b"in/A/x"), b"in/A (name conflict)/x");
-    let both = names.listed(b"in", &["a", "A (name conflict)"].map(path));
-    assert_eq!((both.own.get(&path("A (name conflict)")), both.freed.len()), (Some(&path("A")), 0));
-    // The user has renamed the other item, too.
-    let renamed = names.listed(b"in", &["A", "A (name conflict)"].map(path));
-    assert_eq!((renamed.own.len(), renamed.freed), (0, vec![path("in/A")]));
+fn alias_is_dropped_when_the_real_name_reappears() {
+    let mut aliases = LocalAliases::default();
+    aliases.set(path("in/A"), Some(path("A (name conflict)")));
+    assert_eq!(&*aliases.disk_path(b"in/A/x"), b"in/A (name conflict)/x");
+    let both = aliases.resolve_listing(b"in", &["a", "A (name conflict)"].map(path));
+    assert_eq!((both.by_alias.get(&path("A (name conflict)")), both.freed.len()), (Some(&path("A")), 0));
+    // The user has renamed the other item to the real name of the aliased item.
+    let renamed = aliases.resolve_listing(b"in", &["A", "A (name conflict)"].map(path));
+    assert_eq!((renamed.by_alias.len(), renamed.freed), (0, vec![path("in/A")]));
 }
 
-/// Returns true if the deletions of a plan are held back with `percent`. The first `deleted` of `files` were
-/// deleted on this device, and all others changed if `is_rest_changed`.
+/// Returns true if the plan's deletions are held back under the limit `percent`. The first `deleted` of
+/// `files` files were deleted locally, and the rest were modified if `is_rest_changed` is set.
 fn holds_back([deleted, files]: [u64; 2], is_rest_changed: bool, percent: Option<u8>) -> Result<bool> {
     let row = |number| {
-        let base = item(number, text(number));
-        let other =
-            if is_rest_changed { SideState::Is(item(number, text(number + files))) } else { SideState::Same };
+        let base = item(number, file_content(number));
+        let other = if is_rest_changed {
+            SideState::Is(item(number, file_content(number + files)))
+        } else {
+            SideState::Same
+        };
         let local = if number <= deleted { SideState::Gone } else { other };
-        (format!("{number}").into_bytes(), changed(&base, local, SideState::Same))
+        (format!("{number}").into_bytes(), changed_row(&base, local, SideState::Same))
     };
     let mut rows: Rows = (1..=files).map(row).collect();
     rows.retain(|_, row| row.local != SideState::Same);
@@ -266,33 +282,33 @@ fn too_many_deletions_are_held_back() {
     assert!(holds_back([101, 200], None));
     assert!(holds_back([21, 200], Some(10)));
     assert!(!holds_back([199, 200], Some(100)));
-    // In a small folder, a few files are soon more than half.
+    // In a small folder, even a few files can be more than half.
     assert!(!holds_back([20, 21], None));
     assert!(holds_back([21, 22], None) && holds_back([2, 3], Some(50)));
-    // More than 1,000 files are too many, unless the user gives a share.
+    // More than 1,000 deletions are too many, unless the user specifies a percentage.
     assert!(!holds_back([1000, 3000], None));
     assert!(holds_back([1001, 3000], None));
     assert!(!holds_back([1001, 3000], Some(50)));
-    // An empty folder may be a disk that is not mounted.
+    // An empty folder may mean that a disk is not mounted.
     assert!(holds_back([200, 200], Some(99)) && holds_back([3, 3], None));
 }
 
 #[test]
-fn a_run_stops_if_all_files_were_changed() {
-    // A program may have encrypted everything.
+fn run_aborts_if_every_file_changed() {
+    // Ransomware may have encrypted every file.
     let error = holds_back([0, 200], true, None).expect_err("all were changed");
     assert_eq!(error.kind(), ErrorKind::Conflict);
     assert!(!holds_back([1, 200], true, None).expect("one was not changed"));
 }
 
 #[test]
-fn an_empty_folder_needs_the_user_only_if_files_are_deleted() {
-    let base = item(1, text(1));
-    let rows = Rows::from([(path("a"), changed(&base, SideState::Same, SideState::Gone))]);
-    let known = ItemCounts { items: 1, files: 1 };
+fn empty_folder_needs_confirmation_only_if_deletions_sync() {
+    let base = item(1, file_content(1));
+    let rows = Rows::from([(path("a"), changed_row(&base, SideState::Same, SideState::Gone))]);
+    let base_counts = ItemCounts { items: 1, files: 1 };
     for sync_deletions in [true, false] {
         let mut plan = plan(&rows, &options(ConflictPolicy::KeepBoth, sync_deletions));
-        let reasons = MaxDelete::default().hold_back(&rows, &mut plan, &known);
+        let reasons = MaxDelete::default().hold_back(&rows, &mut plan, &base_counts);
         assert_eq!(reasons.expect("few files were changed").len(), usize::from(sync_deletions));
     }
 }

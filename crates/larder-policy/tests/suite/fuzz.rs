@@ -1,14 +1,15 @@
-//! Text that users and servers write into rules, limits and schedules: no parser panics, whatever it gets.
+//! Fuzzes the parsers for rules, rate limits and schedules, whose input comes from users and servers. No
+//! input may cause a panic.
 
 use larder_core::{DrivePath, NodeKind};
-use larder_policy::duration::DURATION_MAX;
-use larder_policy::rules::Rules;
+use larder_policy::duration::MAX_DURATION;
 use larder_policy::schedule::{Days, TimeOfDay, Timing};
+use larder_policy::selective_sync::Rules;
 use larder_policy::{Direction, Rate, Timetable, WeekMinute, parse_duration, parse_size};
 use larder_testkit::fuzz_text;
 
 #[test]
-fn no_rules_panic_and_printed_ones_stay() {
+fn rules_never_panic_and_round_trip() {
     let at = DrivePath::parse("Films/a b/\u{e4}.mkv").expect("the path is valid");
     let texts = [
         "# films\nexclude Films/**/*.[m-p]kv\npin \"a b\"\n",
@@ -23,7 +24,7 @@ fn no_rules_panic_and_printed_ones_stay() {
 }
 
 #[test]
-fn no_timetable_panics_and_printed_ones_stay() {
+fn timetables_never_panic_and_round_trip() {
     let texts = [
         "08:00,512k Sat-10:00,10M:100k 23:00,off",
         "2 MiB/s mon-fri 08:00-18:00 sat 22:00-06:00",
@@ -33,23 +34,23 @@ fn no_timetable_panics_and_printed_ones_stay() {
         let Ok(timetable) = Timetable::parse(text, Direction::Up) else { return };
         let again = Timetable::parse(&timetable.to_string(), Direction::Up);
         assert_eq!(again.expect("its own output is valid"), timetable);
-        let left = timetable.pause_at(WeekMinute::new(0, 12, 0));
+        let left = timetable.pause_minutes_left(WeekMinute::new(0, 12, 0));
         assert!(left.is_none_or(|minutes| minutes > 0));
     });
 }
 
 #[test]
-fn no_amount_panics_and_all_are_in_bounds() {
+fn amounts_never_panic_and_stay_in_bounds() {
     fuzz_text(&["1.5 GiB", "500KiB/s", "8Mbit/s", "1h30m", "250ms"], |text| {
         drop(parse_size(text));
-        assert!(parse_duration(text).unwrap_or_default() <= DURATION_MAX);
+        assert!(parse_duration(text).unwrap_or_default() <= MAX_DURATION);
         let Ok(rate) = text.parse::<Rate>() else { return };
         assert_eq!(rate.to_string().parse::<Rate>().expect("its own output is valid"), rate);
     });
 }
 
 #[test]
-fn no_schedule_panics() {
+fn schedules_never_panic() {
     let noon: TimeOfDay = "12:00".parse().expect("the time is valid");
     fuzz_text(&["02:05", "monday", "mon-fri 20:00-06:00"], |text| {
         drop(Days::weekly(text));

@@ -1,7 +1,7 @@
-//! Tests the decisions about rules, schedules, bandwidth, transfers and synchronised folders.
+//! Tests the policies for rules, schedules, bandwidth, transfers and synced folders.
 
 mod folder_sync;
-mod hostile;
+mod fuzz;
 mod pauses;
 mod peers;
 mod planner;

@@ -1,4 +1,4 @@
-//! Limits of 0, which are times at which nothing moves, disabled limits, and limits as text.
+//! Tests rate limits of 0 (which pause all transfers), disabled limits, and the text form of limits.
 
 use larder_policy::{Direction, Timetable, WeekMinute};
 
@@ -6,34 +6,37 @@ const MON: u8 = 0;
 const FRI: u8 = 4;
 const SUN: u8 = 6;
 
-fn read(text: &str) -> Timetable {
+fn parse(text: &str) -> Timetable {
     Timetable::parse(text, Direction::Up).expect(text)
 }
 
 #[test]
-fn nothing_moves_in_a_pause_and_its_end_is_known() {
-    let office = read("0 mon-fri 08:00-18:00");
-    let at = |day, hour, minute| office.pause_at(WeekMinute::new(day, hour, minute));
+fn zero_limit_pauses_until_the_window_closes() {
+    let office = parse("0 mon-fri 08:00-18:00");
+    let at = |day, hour, minute| office.pause_minutes_left(WeekMinute::new(day, hour, minute));
     assert_eq!([at(MON, 7, 59), at(MON, 8, 0)], [None, Some(600)]);
     assert_eq!([at(FRI, 17, 59), at(FRI, 18, 0)], [Some(1), None]);
-    assert_eq!((office.at(WeekMinute::new(MON, 12, 0)), office.lowest()), (None, None));
+    assert_eq!((office.rate_at(WeekMinute::new(MON, 12, 0)), office.lowest_rate()), (None, None));
     assert!(office.has_pauses() && !office.is_off() && !office.is_constant());
-    // Across the end of the week.
-    let nights = Timetable::within(" 0 ", "sun 22:00-06:00").expect("the window is valid");
-    let at = |day, hour| nights.pause_at(WeekMinute::new(day, hour, 0));
+    // A window that wraps around the end of the week.
+    let nights = Timetable::with_windows(" 0 ", "sun 22:00-06:00").expect("the window is valid");
+    let at = |day, hour| nights.pause_minutes_left(WeekMinute::new(day, hour, 0));
     assert_eq!([at(SUN, 21), at(SUN, 22), at(MON, 5), at(MON, 6)], [None, Some(480), Some(60), None]);
 }
 
 #[test]
-fn no_other_limit_is_a_pause() {
+fn only_zero_with_a_window_is_a_pause() {
     for text in ["off", "2MiB/s", "2MiB/s 08:00-18:00", "08:00,512k 18:00,off"] {
-        let limit = read(text);
-        assert!(!limit.has_pauses() && limit.pause_at(WeekMinute::new(MON, 12, 0)).is_none(), "{text}");
+        let limit = parse(text);
+        assert!(
+            !limit.has_pauses() && limit.pause_minutes_left(WeekMinute::new(MON, 12, 0)).is_none(),
+            "{text}"
+        );
     }
     for (text, why) in [
-        ("0", "needs the times"),
+        ("0", "needs a time window"),
         ("0 00:00-24:00", "never ends"),
-        // To rclone, this means no limit.
+        // In rclone, this means no limit.
         ("08:00,0 18:00,off", "has no valid rate"),
         ("0B/s 08:00-18:00", "is not between"),
     ] {
@@ -45,19 +48,19 @@ fn no_other_limit_is_a_pause() {
 #[test]
 fn a_timetable_is_printed_as_it_was_written() {
     for text in ["2M", "off", "08:00,2M 18:00,off", "2 MiB/s mon-fri 08:00-18:00", "0 22:00-06:00"] {
-        assert_eq!(read(&format!(" {text} ")).to_string(), text);
+        assert_eq!(parse(&format!(" {text} ")).to_string(), text);
     }
-    assert_eq!(read("1M  mon,sat  08:00-09:00").to_string(), "1M mon,sat 08:00-09:00");
-    assert!(read("off 08:00-18:00").is_off() && !read("1M 08:00-18:00").is_off());
+    assert_eq!(parse("1M  mon,sat  08:00-09:00").to_string(), "1M mon,sat 08:00-09:00");
+    assert!(parse("off 08:00-18:00").is_off() && !parse("1M 08:00-18:00").is_off());
 }
 
 #[test]
 fn a_disabled_limit_can_be_enabled_again() {
     for text in ["2MiB/s", "1MiB/s mon-fri 08:00-18:00"] {
-        let disabled = read(text).disabled();
+        let disabled = parse(text).disabled();
         assert!(disabled.is_off() && disabled.clone().disabled() == disabled, "{disabled}");
-        assert_eq!(read(&disabled.to_string()), disabled);
-        assert_eq!((disabled.enabled(), read(text).enabled()), (read(text), read(text)));
+        assert_eq!(parse(&disabled.to_string()), disabled);
+        assert_eq!((disabled.enabled(), parse(text).enabled()), (parse(text), parse(text)));
     }
-    assert_eq!(read("off").disabled(), read("off"));
+    assert_eq!(parse("off").disabled(), parse("off"));
 }

@@ -1,5 +1,5 @@
-//! Summaries of caches, and the choice of sources.
+//! Tests Bloom filters of cached chunks, and source selection.
 
+mod bloom_filter;
 mod simulation;
-mod summary;
 mod world;

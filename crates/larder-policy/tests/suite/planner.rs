@@ -1,4 +1,4 @@
-//! Tests of the planner: one per promise, and random histories compared with a model.
+//! Tests for the planner: one test per guarantee, plus random histories compared against a model.
 
 mod failures;
 mod model;

@@ -1,7 +1,9 @@
-//! Tests of the rules: precedence, patterns, visibility, and error messages.
+//! Tests selective sync rules: precedence, patterns, visibility, and error messages.
 
 use larder_core::{DrivePath, Name, NodeKind};
-use larder_policy::rules::{COST_MAX, Decision, FolderRules, Pattern, Placement, RULES_MAX, Rule, Rules};
+use larder_policy::selective_sync::{
+    Decision, FolderRules, MAX_COST, MAX_RULES, Pattern, Placement, Rule, Rules,
+};
 use proptest::prelude::*;
 use std::time::Instant;
 
@@ -22,7 +24,7 @@ fn folder(rules: &Rules, text: &str) -> Decision {
 }
 
 #[test]
-fn last_rule_that_matches_wins_and_is_named() {
+fn last_matching_rule_wins_and_is_reported() {
     let rules = rules("exclude Videos\npin Videos/family\non-demand Videos/family/raw\n");
     for (at, placement, rule) in [
         ("Photos/a.jpg", Placement::OnDemand, None),
@@ -102,7 +104,7 @@ fn without_subfolders_only_direct_files_are_covered() {
 }
 
 #[test]
-fn excluded_folders_are_passages_to_what_is_shown_below() {
+fn excluded_folder_stays_visible_if_a_descendant_is() {
     let archive =
         rules("exclude Archive\npin Archive/2024/taxes\non-demand Archive/**/*.pdf\nexclude Archive/2019\n");
     for at in ["Archive", "Archive/2024", "Archive/2023"] {
@@ -133,8 +135,8 @@ fn excluded_folders_are_passages_to_what_is_shown_below() {
 }
 
 #[test]
-fn errors_name_the_wrong_word_and_its_position() {
-    for (line, place) in [
+fn errors_point_at_the_invalid_word() {
+    for (line, expected) in [
         ("exlude Videos", "\"exlude\" at character 1 is not a placement"),
         ("", "\"\" at character 1 is not a placement"),
         ("pin", "\"\" at character 4 is not a pattern"),
@@ -155,7 +157,7 @@ fn errors_name_the_wrong_word_and_its_position() {
         ("pin a\\x2f", "at character 6 cannot occur in a name"),
     ] {
         let error = line.parse::<Rule>().expect_err(line).to_string();
-        assert!(error.contains(place), "{line}: {error}");
+        assert!(error.contains(expected), "{line}: {error}");
     }
     let text = "# what stays here\n\n  pin Photos\nexclude [\n";
     let error = text.parse::<Rules>().expect_err(text).to_string();
@@ -166,22 +168,22 @@ fn errors_name_the_wrong_word_and_its_position() {
             .to_string()
             .contains("more than 4096 bytes")
     );
-    let many = vec![rule("a", Placement::Pinned); RULES_MAX + 1];
+    let many = vec![rule("a", Placement::Pinned); MAX_RULES + 1];
     assert!(Rules::new(many).expect_err("there are too many").to_string().contains("at most 1000 rules"));
 }
 
 #[test]
-fn printed_rule_of_any_path_parses_to_the_same_rule() {
+fn rule_for_any_path_round_trips() {
     for at in ["", "a\" b", "--no-subfolders", "# a", "tab\there", "\\", "*", "a/{b}", "new\nline", "été"] {
-        let pattern = Pattern::of_path(&path(at)).expect(at);
+        let pattern = Pattern::from_path(&path(at)).expect(at);
         let rule = Rule { pattern, include_subfolders: true, placement: Placement::Excluded };
         assert_eq!(rule.to_string().parse::<Rule>().expect(at), rule);
     }
     // U+0340 has a composed form, but a name that is not valid UTF-8 must stay unchanged.
-    let odd = DrivePath::parse(b"\x80\xCD\x80").expect("the path is valid");
-    let pattern = Pattern::of_path(&odd).expect("the path is short");
+    let non_utf8_path = DrivePath::parse(b"\x80\xCD\x80").expect("the path is valid");
+    let pattern = Pattern::from_path(&non_utf8_path).expect("the path is short");
     let rules = Rules::new(vec![Rule { pattern, include_subfolders: false, placement: Placement::Pinned }]);
-    assert_eq!(rules.expect("the rule is valid").placement(&odd, NodeKind::File).rule, Some(0));
+    assert_eq!(rules.expect("the rule is valid").placement(&non_utf8_path, NodeKind::File).rule, Some(0));
 }
 
 #[test]
@@ -189,7 +191,7 @@ fn byte_escapes_survive_a_combining_character() {
     // U+0300 would be composed with the last digit of \x1E.
     let at = path("\u{1e}\u{300}");
     let rule = Rule {
-        pattern: Pattern::of_path(&at).expect("the path is short"),
+        pattern: Pattern::from_path(&at).expect("the path is short"),
         include_subfolders: false,
         placement: Placement::Pinned,
     };
@@ -199,8 +201,8 @@ fn byte_escapes_survive_a_combining_character() {
 }
 
 #[test]
-fn names_that_are_too_long_once_composed_are_refused() {
-    // In Unicode NFC, this letter has six bytes instead of three.
+fn names_that_are_too_long_once_composed_are_rejected() {
+    // In Unicode NFC, this character takes six bytes instead of three.
     let rule = format!("pin {}", "\u{958}".repeat(84));
     let error = rule.parse::<Rule>().expect_err("the pattern is too long").to_string();
     assert!(error.contains("at character 5 is not a valid name"), "{error}");
@@ -217,7 +219,7 @@ fn stored_rule_with_an_invalid_pattern_matches_nothing_and_keeps_its_number() {
 }
 
 #[test]
-fn beyond_the_longest_path_only_names_and_inherited_rules_count() {
+fn overlong_paths_match_only_names_and_inherited_rules() {
     let rules = rules("pin /top\nexclude top/**/old\nexclude *.iso");
     let at =
         |depth: usize, name: &str| format!("top/{}{name}", format!("{}/", "d".repeat(255)).repeat(depth));
@@ -227,44 +229,44 @@ fn beyond_the_longest_path_only_names_and_inherited_rules_count() {
 }
 
 #[test]
-fn huge_patterns_are_refused_as_new_rules_and_work_as_stored_ones() {
-    for piece in ["a*", "?", "[a]", "/**/a"] {
-        let text = format!("exclude *{}", piece.repeat(4095 / piece.len()));
+fn huge_patterns_are_rejected_as_new_rules_and_work_as_stored_ones() {
+    for fragment in ["a*", "?", "[a]", "/**/a"] {
+        let text = format!("exclude *{}", fragment.repeat(4095 / fragment.len()));
         assert!(Rules::parse_checked(&text).is_err(), "{text}");
         let rules = Rules::parse_stored(&text).expect("stored rules load");
         assert_eq!(file(&rules, "a/a").rule, None);
     }
 }
 
-/// Prints the time. The bound is generous, so that the test passes on a busy machine.
+/// Prints the measured time. The limit is generous, so that the test passes on a busy machine.
 #[test]
 fn thousand_rules_decide_in_less_than_a_millisecond() {
-    let rules: Vec<Rule> = (0..RULES_MAX)
+    let rules: Vec<Rule> = (0..MAX_RULES)
         .map(|number| match number % 20 {
             0 => rule(&format!("*-{number}.bak"), Placement::Excluded),
             _ => rule(&format!("Projects/customer-{number}/old"), Placement::Excluded),
         })
         .collect();
-    let begun = Instant::now();
-    let rules = Rules::new(rules).expect("RULES_MAX rules are valid");
-    let made_us = begun.elapsed().as_micros();
+    let start = Instant::now();
+    let rules = Rules::new(rules).expect("the maximum number of rules is allowed");
+    let compiled_us = start.elapsed().as_micros();
     let at = path("Projects/customer-77/reports/2024/march/numbers.ods");
     let decided_us = fastest_us(|| assert_eq!(rules.placement(&at, NodeKind::File).rule, None));
-    println!("{RULES_MAX} rules compiled in {made_us} us; a path of 6 names decided in {decided_us} us");
+    println!("{MAX_RULES} rules compiled in {compiled_us} us; a path of 6 names decided in {decided_us} us");
     assert!(decided_us < 1000.0, "{decided_us} us");
 }
 
-/// Returns the time of the fastest of 100 calls, which other programs did not interrupt.
+/// Returns the time of the fastest of 100 calls, to exclude interruptions by other processes.
 fn fastest_us(mut call: impl FnMut()) -> f64 {
     let times = (0..100).map(|_| {
-        let begun = Instant::now();
+        let start = Instant::now();
         call();
-        begun.elapsed().as_secs_f64() * 1e6
+        start.elapsed().as_secs_f64() * 1e6
     });
     times.fold(f64::INFINITY, f64::min)
 }
 
-/// Prints the time, as the test above.
+/// Prints the measured time. The limit is generous, so that the test passes on a busy machine.
 #[test]
 fn patterns_that_nearly_match_cost_no_more_than_others() {
     let near = format!("{}b", "a".repeat(40));
@@ -273,34 +275,34 @@ fn patterns_that_nearly_match_cost_no_more_than_others() {
         (format!("exclude **/*{near}*\n"), format!("b{}", "a".repeat(243))),
         (format!("exclude **/{}*b\n", "*a".repeat(20)), format!("b{}", "a".repeat(243))),
     ] {
-        let count = admitted(&written);
+        let count = copies_within_cost(&written);
         let rules = Rules::parse_checked(&written.repeat(count)).expect("the rules are admitted");
         let folder = path("Photos/2024");
         let name = Name::new(&name).expect("the name is valid");
-        let within = rules.within(&folder);
-        let decided_us = fastest_us(|| assert_eq!(within.placement(&name, NodeKind::File).rule, None));
+        let matcher = rules.for_folder(&folder);
+        let decided_us = fastest_us(|| assert_eq!(matcher.placement(&name, NodeKind::File).rule, None));
         println!("{count} rules {}: a name decided in {decided_us} us", written.trim());
-        // It took 26,000 µs when every position of a name was tried for every rule.
+        // This took 26,000 µs with an earlier matcher that tried every position of a name for every rule.
         assert!(decided_us < 8000.0, "{decided_us} us");
     }
 }
 
-/// Returns how often a line fits into the cost limit.
-fn admitted(line: &str) -> usize {
-    COST_MAX / rules(line).cost()
+/// Returns how many copies of `line` fit within the cost limit.
+fn copies_within_cost(line: &str) -> usize {
+    MAX_COST / rules(line).cost()
 }
 
 #[test]
-fn rules_that_cost_too_much_are_refused_with_their_number() {
+fn rules_that_cost_too_much_are_rejected_with_their_number() {
     let line = "exclude *[ab][ab][ab][ab][ab][ab][ab][ab]*\n";
-    let count = admitted(line);
+    let count = copies_within_cost(line);
     assert!(Rules::parse_checked(&line.repeat(count)).is_ok());
     let error = Rules::parse_checked(&line.repeat(count + 1)).expect_err("there are too many").to_string();
     assert!(error.starts_with(&format!("rule {}: exclude *[ab]", count + 1)), "{error}");
     assert!(error.contains("use fewer rules"), "{error}");
     assert!(Rules::parse_stored(&line.repeat(count + 1)).is_ok(), "existing rules stay valid");
     for (usual, count) in [
-        ("pin Photos/2024/trip\n", RULES_MAX),
+        ("pin Photos/2024/trip\n", MAX_RULES),
         ("exclude *part*\n", 90),
         ("exclude IMG_????.jpg\n", 90),
         ("exclude **/node_modules\n", 90),
@@ -315,7 +317,7 @@ fn rules_that_cost_too_much_are_refused_with_their_number() {
     }
 }
 
-/// A reference matcher that tries everything.
+/// A brute-force reference matcher.
 fn matches_naively(pattern: &[&str], names: &[&str]) -> bool {
     match (pattern, names) {
         ([], names) => names.is_empty(),
@@ -335,7 +337,7 @@ fn name_matches_naively(pattern: &[u8], name: &[u8]) -> bool {
         [] => name.is_empty(),
         [b'*', rest @ ..] => (0..=name.len()).any(|from| name_matches_naively(rest, &name[from..])),
         [b'?', rest @ ..] => !name.is_empty() && name_matches_naively(rest, &name[1..]),
-        [letter, rest @ ..] => name.first() == Some(letter) && name_matches_naively(rest, &name[1..]),
+        [character, rest @ ..] => name.first() == Some(character) && name_matches_naively(rest, &name[1..]),
     }
 }
 
@@ -361,12 +363,13 @@ fn written_rule() -> impl Strategy<Value = (String, bool, Placement)> {
     let placement = prop::sample::select(vec![Placement::Pinned, Placement::OnDemand, Placement::Excluded]);
     let pattern = (prop::collection::vec(part, 1..5), any::<bool>(), prop::bool::weighted(0.2));
     let slash = |is_there: bool| if is_there { "/" } else { "" };
-    let written =
-        pattern.prop_map(move |(parts, top, end)| format!("{}{}{}", slash(top), parts.join("/"), slash(end)));
+    let written = pattern.prop_map(move |(parts, is_anchored, end)| {
+        format!("{}{}{}", slash(is_anchored), parts.join("/"), slash(end))
+    });
     (written, prop::bool::weighted(0.7), placement)
 }
 
-fn some_path() -> impl Strategy<Value = Vec<&'static str>> {
+fn arbitrary_path() -> impl Strategy<Value = Vec<&'static str>> {
     prop::collection::vec(prop::sample::select(vec!["a", "b", "ab", "aab", "ba"]), 0..6)
 }
 
@@ -374,17 +377,17 @@ proptest! {
     #![proptest_config(larder_testkit::property_config(500))]
 
     #[test]
-    fn decisions_equal_those_of_a_naive_matcher(
+    fn decisions_agree_with_a_naive_matcher(
         written in prop::collection::vec(written_rule(), 0..6),
-        names in some_path(),
+        names in arbitrary_path(),
         is_folder in any::<bool>(),
     ) {
-        let made = written.iter().map(|(pattern, include_subfolders, placement)| Rule {
+        let parsed_rules = written.iter().map(|(pattern, include_subfolders, placement)| Rule {
             pattern: Pattern::parse(pattern).expect(pattern),
             include_subfolders: *include_subfolders,
             placement: *placement,
         });
-        let rules = Rules::new(made.collect()).expect("the rules are valid");
+        let rules = Rules::new(parsed_rules.collect()).expect("the rules are valid");
         prop_assert_eq!(&rules.to_string().parse::<Rules>().expect("its own output is valid"), &rules);
         let kind = if is_folder { NodeKind::Folder } else { NodeKind::File };
         let decision = rules.placement(&path(&names.join("/")), kind);
@@ -397,14 +400,14 @@ proptest! {
         prop_assert!(is_folder || !decision.is_passage);
         if let Some((name, above)) = path(&names.join("/")).names().split_last() {
             let folder: DrivePath = above.to_vec().into();
-            prop_assert_eq!(rules.within(&folder).placement(name, kind), decision);
-            let step = |within: FolderRules, name: &Name| within.enter(name);
-            let entered = above.iter().fold(rules.within(&DrivePath::default()), step);
+            prop_assert_eq!(rules.for_folder(&folder).placement(name, kind), decision);
+            let step = |matcher: FolderRules, name: &Name| matcher.enter(name);
+            let entered = above.iter().fold(rules.for_folder(&DrivePath::default()), step);
             prop_assert_eq!(entered.placement(name, kind), decision, "from folder to folder");
             prop_assert!(entered.may_hide() || decision.is_shown());
             let rest = rules.rules().iter().skip(1).cloned().collect();
             let without_first = Rules::new(rest).expect("the rules are valid");
-            let differs = without_first.within(&folder).placement(name, kind).placement != decision.placement;
+            let differs = without_first.for_folder(&folder).placement(name, kind).placement != decision.placement;
             for depth in 0..names.len() {
                 let above = path(&names[..depth].join("/"));
                 prop_assert!(rules.may_pin_below(&above) || decision.placement != Placement::Pinned);
@@ -425,7 +428,7 @@ proptest! {
     ) {
         let bytes = names.join(&b'/');
         let Ok(at) = DrivePath::parse(&bytes) else { return Ok(()) };
-        let pattern = Pattern::of_path(&at).expect("the path is short");
+        let pattern = Pattern::from_path(&at).expect("the path is short");
         prop_assert!(pattern.is_path());
         let rule = Rule { pattern, include_subfolders: false, placement: Placement::Pinned };
         let line = rule.to_string();
@@ -433,12 +436,12 @@ proptest! {
         let rules = Rules::new(vec![rule]).expect("the rule is valid");
         prop_assert_eq!(rules.placement(&at, NodeKind::Folder).rule, Some(0));
         let Ok(other) = DrivePath::parse(&other) else { return Ok(()) };
-        let own = Rule {
-            pattern: Pattern::of_path(&other).expect("the path is short"),
+        let other_rule = Rule {
+            pattern: Pattern::from_path(&other).expect("the path is short"),
             include_subfolders: true,
             placement: Placement::Excluded
         };
-        prop_assert_eq!(&own.to_string().parse::<Rule>().expect("its own output is valid"), &own);
+        prop_assert_eq!(&other_rule.to_string().parse::<Rule>().expect("its own output is valid"), &other_rule);
         prop_assert_eq!(rules.placement(&other, NodeKind::Folder).rule.is_some(), other == at);
     }
 }

@@ -1,4 +1,4 @@
-//! Schedules, compared with a slow search over the clocks of twenty time zones.
+//! Compares schedules against a brute-force search in twenty time zones.
 
 use jiff::civil::{Date, DateTime, date};
 use jiff::tz::TimeZone;
@@ -7,8 +7,8 @@ use larder_policy::schedule::{Days, ShortMonth, TimeOfDay, Timing};
 use larder_testkit::{property_config, scaled};
 use proptest::prelude::*;
 
-/// Zones with different changes of their clocks: by an hour and by half an hour, at night and at midnight, in
-/// each half of the year, never, and in the past. Samoa left out a day in 2011.
+/// Zones with different kinds of clock changes: by an hour or half an hour, at night or at midnight, in
+/// either half of the year, never, or only in the past. Samoa skipped a day in 2011.
 const ZONES: [&str; 20] = [
     "Africa/Cairo",
     "Africa/Casablanca",
@@ -31,13 +31,13 @@ const ZONES: [&str; 20] = [
     "Pacific/Chatham",
     "UTC",
 ];
-/// The first of forty years.
+/// The first of the forty years that are tested.
 const FIRST_YEAR: i16 = 2006;
 const YEARS: i16 = 40;
-/// The times of the runs are full quarters of an hour.
+/// The seconds in a quarter of an hour. The tests schedule runs on the quarter hour.
 const QUARTER_S: i64 = 900;
 
-/// On which days something runs, in terms of the calendar only.
+/// The days on which a schedule runs, in calendar terms only.
 #[derive(Clone, Copy, Debug)]
 enum Rule {
     Daily,
@@ -68,25 +68,28 @@ impl Rule {
     }
 }
 
-fn second(at: i64) -> jiff::Timestamp {
+fn timestamp_at(at: i64) -> jiff::Timestamp {
     jiff::Timestamp::from_second(at).expect("the time is valid")
 }
 
-/// Looks at the clocks again and again until they show `wanted` or a later time.
+/// Steps through time until the local clock shows `wanted` or later.
 fn search(wanted: DateTime, zone: &TimeZone) -> i64 {
     let noon =
         TimeZone::UTC.to_timestamp(wanted.date().at(12, 0, 0, 0)).expect("the time is valid").as_second();
     // No zone is more than 14 hours ahead of UTC.
     let mut at = noon - 12 * 3600 - 14 * 3600;
-    while zone.to_datetime(second(at)) < wanted {
+    while zone.to_datetime(timestamp_at(at)) < wanted {
         at += QUARTER_S;
     }
-    // Some clocks were set ahead a minute after midnight.
+    // Search the last quarter hour minute by minute, because some zones changed their clocks at one minute
+    // past midnight.
     let mut minutes = (at - QUARTER_S + 60..=at).step_by(60);
-    minutes.find(|minute| zone.to_datetime(second(*minute)) >= wanted).expect("the last one, if no other")
+    minutes
+        .find(|minute| zone.to_datetime(timestamp_at(*minute)) >= wanted)
+        .expect("the last minute always matches")
 }
 
-/// Returns the runs from the first day to before the last one, by the slow search.
+/// Returns the runs on the days `first..last`, found by brute force.
 fn expected(rule: Rule, quarter: i8, zone: &TimeZone, [first, last]: [Date; 2]) -> Vec<i64> {
     let mut runs = Vec::new();
     let mut day = first;
@@ -96,12 +99,13 @@ fn expected(rule: Rule, quarter: i8, zone: &TimeZone, [first, last]: [Date; 2]) 
         }
         day = day.tomorrow().expect("there is a next day");
     }
-    // What a skipped day would have run coincides with the next one at midnight.
+    // The run for a skipped day coincides with the next day's run at midnight.
     runs.dedup();
     runs
 }
 
-/// Compares all runs from the first day to before the last one. `quarter` is the time of day.
+/// Compares all runs from the first of `days` up to, but not including, the second. `quarter` is the time of
+/// day in quarter hours.
 fn check(name: &str, rule: Rule, quarter: i8, days: [Date; 2]) {
     let zone = TimeZone::get(name).expect(name);
     let at: TimeOfDay =
@@ -112,7 +116,7 @@ fn check(name: &str, rule: Rule, quarter: i8, days: [Date; 2]) {
     let mut last = Timestamp::new(first - 1, 999_999_999);
     for run in &expected {
         last = timing.next_after(last, &zone).expect("another run");
-        assert_eq!(last, Timestamp::new(*run, 0), "{name}, {rule:?} at {at}: {}", second(*run));
+        assert_eq!(last, Timestamp::new(*run, 0), "{name}, {rule:?} at {at}: {}", timestamp_at(*run));
     }
 }
 
@@ -121,12 +125,13 @@ fn years(first: i16, count: i16) -> [Date; 2] {
 }
 
 #[test]
-fn runs_of_many_years_match_a_slow_search() {
+fn runs_match_brute_force_over_many_years() {
     let monthly = |day| Rule::Monthly(day, ShortMonth::LastDay);
     let rules = [Rule::Daily, Rule::Weekly(6), monthly(31), Rule::Monthly(29, ShortMonth::Skip), monthly(-1)];
     for (number, zone) in (0..).zip(ZONES) {
         for (rule, kind) in rules.into_iter().zip(0..) {
-            // 02:00, and the quarters around midnight and the usual changes.
+            // Use 02:00 for the daily rule. The other rules cycle through the quarter hours from midnight to
+            // 04:00, when clocks usually change.
             let quarter = if kind == 0 { 8 } else { (number + 3 * kind) % 16 };
             check(zone, rule, quarter, years(FIRST_YEAR, scaled(2).min(YEARS as u64) as i16));
         }
@@ -147,7 +152,7 @@ proptest! {
     #![proptest_config(property_config(80))]
 
     #[test]
-    fn any_schedule_matches_a_slow_search_for_a_year(
+    fn any_schedule_matches_brute_force_for_a_year(
         zone in prop::sample::select(ZONES.to_vec()),
         rule in rules(),
         quarter in 0..96_i8,
@@ -157,17 +162,17 @@ proptest! {
     }
 }
 
-/// Returns the local times of the first runs after a local time.
+/// Returns the local times of the first `count` runs after the local time `after`.
 fn runs(timing: &Timing, zone: &str, after: DateTime, count: usize) -> Vec<String> {
     let zone = TimeZone::get(zone).expect(zone);
     let after = zone.to_timestamp(after).expect("the time is valid").as_second();
     let first = timing.next_after(Timestamp::new(after, 0), &zone);
     let all = std::iter::successors(first, |last| timing.next_after(*last, &zone));
-    all.take(count).map(|run| second(run.secs()).to_zoned_datetime(zone.clone()).to_string()).collect()
+    all.take(count).map(|run| timestamp_at(run.secs()).to_zoned_datetime(zone.clone()).to_string()).collect()
 }
 
 #[test]
-fn a_changed_clock_neither_skips_nor_doubles_a_run() {
+fn daylight_saving_neither_skips_nor_repeats_a_run() {
     let at = "02:30".parse().expect("the time is valid");
     let daily = Timing::new(Days::Daily, at, None).expect("the timing is valid");
     let berlin = |month, day| runs(&daily, "Europe/Berlin", date(2027, month, day).at(3, 0, 0, 0), 3);
@@ -188,7 +193,7 @@ fn a_run_waits_until_its_window_opens() {
     let timing = Timing::new(Days::Daily, at, window).expect("the timing is valid");
     // A Friday.
     let runs = runs(&timing, "UTC", date(2027, 1, 1).at(0, 0, 0, 0), 3);
-    // That of Saturday begins on Sunday, which then has its own.
+    // Saturday's run starts on Sunday, followed by Sunday's own run.
     let expected = ["2027-01-01T22:00", "2027-01-03T10:00", "2027-01-03T12:00"];
     assert_eq!(runs.len(), expected.len());
     for (run, expected) in runs.iter().zip(expected) {

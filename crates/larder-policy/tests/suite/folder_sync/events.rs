@@ -1,11 +1,11 @@
-//! What happens to two folders: changes of users, and runs with faults.
+//! The events in a history of two folders: user changes, and sync runs with faults.
 
 use larder_core::Timestamp;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::Item;
 use proptest::prelude::*;
 
-/// What happens. Numbers choose one of the names, or of the items or folders that exist then.
+/// One event. The numbers are indexes into the names, or into the items or folders that exist at that point.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A user writes a file or makes a folder.
@@ -14,15 +14,16 @@ pub enum Event {
     Rename { on: Side, item: usize, folder: usize, name: usize },
     /// A user deletes an item.
     Delete { on: Side, item: usize },
-    /// A user sets the time of a folder.
+    /// A user sets a folder's mtime.
     SetTime { on: Side, item: usize, time: i64 },
     /// A user changes an attribute of an item.
     SetAttribute { on: Side, item: usize, attribute: Attribute, value: u16 },
-    /// A run is interrupted after these steps. Each of its actions takes the last fault, if there is one.
+    /// A sync run that is interrupted after `steps` steps. Each action pops the last entry of `faults`, if
+    /// any.
     Run { steps: u32, faults: Vec<Option<Fault>> },
 }
 
-/// An attribute that users change. Of a folder, only the mode is one.
+/// An attribute that users can change. For folders, only the mode applies.
 #[derive(Clone, Copy, Debug)]
 pub enum Attribute {
     Mode,
@@ -31,7 +32,7 @@ pub enum Attribute {
 }
 
 impl Attribute {
-    /// Gives the attribute of `item` another value.
+    /// Sets this attribute of `item` to `value`.
     pub fn set(self, item: &mut Item, value: u16) {
         match self {
             Attribute::Mode => item.attributes.mode = value,
@@ -42,19 +43,19 @@ impl Attribute {
     }
 }
 
-/// What goes wrong with an action of a run.
+/// A fault that affects one action of a sync run.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
-    /// The disk is full, or the item must not be changed.
-    Refused,
-    /// A user writes the file on this side at the same time, which the run notices.
-    Written(Side),
+    /// The disk is full, or the item may not be modified.
+    Rejected,
+    /// A user concurrently writes the file on the given side, and the run detects it.
+    ConcurrentWrite(Side),
 }
 
 /// Returns random events.
 pub fn history() -> impl Strategy<Value = Vec<Event>> {
     let side = || prop_oneof![Just(Side::Local), Just(Side::Remote)];
-    let fault = prop_oneof![Just(Fault::Refused), side().prop_map(Fault::Written)];
+    let fault = prop_oneof![Just(Fault::Rejected), side().prop_map(Fault::ConcurrentWrite)];
     let faults = prop::collection::vec(prop::option::weighted(0.2, fault), 0..12);
     let attribute = prop_oneof![Just(Attribute::Mode), Just(Attribute::Mtime), Just(Attribute::Xattr)];
     let event = prop_oneof![

@@ -3,7 +3,7 @@
 use super::world::{chunk, number, requested, transfer};
 use larder_core::{ErrorKind, NodeId};
 use larder_policy::plan::{
-    IN_FLIGHT_MAX, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestFailure,
+    JobId, JobOutcome, MAX_IN_FLIGHT, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestFailure,
     RequestId, TransferRequest, Urgency,
 };
 use larder_policy::{Tick, TransferScope, retry};
@@ -22,9 +22,9 @@ enum Step {
     Fail(u8, u8, u32),
     Store(u8),
     Online(bool),
-    HoldReaders(bool),
-    Pass(u64),
-    PassToWake,
+    BlockReaders(bool),
+    Advance(u64),
+    AdvanceToWake,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -33,20 +33,20 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (0..7u64, 0..13u8, any::<u16>(), wait(), wait()).prop_map(
             |(job, urgency, chunks, wait_ms, ttl_ms)| Step::Submit { job, urgency, chunks, wait_ms, ttl_ms }),
         1 => (0..7u64, 0..13u8).prop_map(|(job, urgency)| Step::Reprioritize(job, urgency)),
-        3 => (0..8u8, any::<bool>()).prop_map(|(scope, is)| Step::Pause(scope, is)),
+        3 => (0..8u8, any::<bool>()).prop_map(|(scope, is_paused)| Step::Pause(scope, is_paused)),
         1 => (0..7u64).prop_map(Step::Cancel),
         8 => any::<u8>().prop_map(Step::Arrive),
         3 => (any::<u8>(), 0..8u8, any::<u32>())
-            .prop_map(|(which, how, jitter)| Step::Fail(which, how, jitter)),
+            .prop_map(|(index, failure_kind, jitter)| Step::Fail(index, failure_kind, jitter)),
         2 => any::<u8>().prop_map(Step::Store),
         1 => any::<bool>().prop_map(Step::Online),
-        1 => any::<bool>().prop_map(Step::HoldReaders),
-        3 => (0..5000u64).prop_map(Step::Pass),
-        3 => Just(Step::PassToWake),
+        1 => any::<bool>().prop_map(Step::BlockReaders),
+        3 => (0..5000u64).prop_map(Step::Advance),
+        3 => Just(Step::AdvanceToWake),
     ]
 }
 
-fn urgency_of(rank: u8) -> Urgency {
+fn urgency_for_rank(rank: u8) -> Urgency {
     match rank {
         0 => Urgency::Reader,
         1 => Urgency::Readahead,
@@ -69,9 +69,9 @@ struct Job {
     is_paused: bool,
     deadline: Option<Tick>,
     ttl: Option<Duration>,
-    moved_at: Tick,
+    last_progress_at: Tick,
     /// The outcome with which the job must end at the next poll.
-    ending: Option<JobOutcome>,
+    expected_outcome: Option<JobOutcome>,
 }
 
 struct Machine {
@@ -82,25 +82,26 @@ struct Machine {
     /// For each request: its chunk, its rank, and the first request of its call.
     in_flight: BTreeMap<RequestId, (u32, u8, RequestId)>,
     /// Chunks that may be waiting for a retry until this tick.
-    excused: BTreeMap<u32, Tick>,
+    retrying_until: BTreeMap<u32, Tick>,
     is_offline: bool,
     is_paused: bool,
 }
 
 impl Machine {
-    fn served(&self, job: &Job) -> Option<u8> {
-        let goes_on = job.rank == 0 && !self.settings.pause_holds_readers;
-        (goes_on || !job.is_paused).then_some(job.rank)
+    fn effective_rank(&self, job: &Job) -> Option<u8> {
+        let ignores_pause = job.rank == 0 && !self.settings.pause_blocks_readers;
+        (ignores_pause || !job.is_paused).then_some(job.rank)
     }
 
-    /// Returns the highest rank among the jobs that want the chunk and are not paused.
+    /// Returns the most urgent (numerically lowest) rank among the jobs that want the chunk and are not
+    /// paused.
     fn rank(&self, chunk: u32) -> Option<u8> {
         let wants = |job: &&Job| job.missing.contains(&chunk);
-        self.jobs.values().filter(wants).filter_map(|job| self.served(job)).min()
+        self.jobs.values().filter(wants).filter_map(|job| self.effective_rank(job)).min()
     }
 
-    fn lets(&self, rank: u8) -> bool {
-        !self.is_offline && (!self.is_paused || (rank == 0 && !self.settings.pause_holds_readers))
+    fn admits(&self, rank: u8) -> bool {
+        !self.is_offline && (!self.is_paused || (rank == 0 && !self.settings.pause_blocks_readers))
     }
 
     fn wanted(&self) -> BTreeSet<u32> {
@@ -111,39 +112,39 @@ impl Machine {
         self.in_flight.values().any(|(other, ..)| *other == chunk)
     }
 
-    /// Carries out all actions of the planner and checks each one.
+    /// Performs and checks all of the planner's pending actions.
     fn drain(&mut self) {
         while let Some(action) = self.planner.poll(self.now) {
             match action {
                 PlannerAction::Start(request) => {
                     let chunk = number(request.chunk);
                     let rank = self.rank(chunk).expect("an active job wants the chunk");
-                    assert_eq!(request.urgency, urgency_of(rank));
-                    assert!(self.lets(rank), "{request:?} may not start now");
+                    assert_eq!(request.urgency, urgency_for_rank(rank));
+                    assert!(self.admits(rank), "{request:?} may not start now");
                     assert!(!self.is_in_flight(chunk), "{request:?} is already in flight");
                     for other in self.wanted() {
                         let is_higher = self.rank(other).is_some_and(|other| other < rank);
-                        let may_wait = self.excused.get(&other).is_some_and(|until| *until > self.now);
+                        let may_wait = self.retrying_until.get(&other).is_some_and(|until| *until > self.now);
                         assert!(
                             !is_higher || may_wait || self.is_in_flight(other),
                             "{request:?} before chunk {other}"
                         );
                     }
-                    self.in_flight.insert(request.id, (chunk, rank, request.with));
+                    self.in_flight.insert(request.id, (chunk, rank, request.call_id));
                     self.check_calls();
                 }
                 PlannerAction::Abandon(request) => _ = self.in_flight.remove(&request).expect("in flight"),
                 PlannerAction::Reprioritize(request, urgency) => {
-                    let (chunk, _, with) = self.in_flight[&request];
+                    let (chunk, _, call_id) = self.in_flight[&request];
                     let rank = self.rank(chunk).expect("an active job wants the chunk");
-                    assert_eq!(urgency, urgency_of(rank));
-                    self.in_flight.insert(request, (chunk, rank, with));
+                    assert_eq!(urgency, urgency_for_rank(rank));
+                    self.in_flight.insert(request, (chunk, rank, call_id));
                 }
-                PlannerAction::Ended(id, outcome) => {
+                PlannerAction::Finished(id, outcome) => {
                     let job = self.jobs.remove(&id.0).expect("the job exists");
-                    let expired = job.ttl.is_some_and(|ttl| job.moved_at.after(ttl) <= self.now);
+                    let expired = job.ttl.is_some_and(|ttl| job.last_progress_at.after(ttl) <= self.now);
                     let timed_out = job.deadline.is_some_and(|deadline| deadline <= self.now);
-                    let expected = job.ending.or(timed_out.then_some(JobOutcome::TimedOut));
+                    let expected = job.expected_outcome.or(timed_out.then_some(JobOutcome::TimedOut));
                     assert_eq!(Some(outcome), expected.or(expired.then_some(JobOutcome::Expired)), "{id:?}");
                 }
             }
@@ -153,102 +154,120 @@ impl Machine {
     /// Returns the calls in flight, with the ranks of their chunks.
     fn calls(&self) -> BTreeMap<RequestId, Vec<u8>> {
         let mut calls: BTreeMap<RequestId, Vec<u8>> = BTreeMap::new();
-        for (chunk, _, with) in self.in_flight.values() {
-            calls.entry(*with).or_default().push(self.rank(*chunk).expect("an active job wants the chunk"));
+        for (chunk, _, call_id) in self.in_flight.values() {
+            calls
+                .entry(*call_id)
+                .or_default()
+                .push(self.rank(*chunk).expect("an active job wants the chunk"));
         }
         calls
     }
 
     fn check_calls(&self) {
         let calls = self.calls();
-        assert!(calls.len() <= IN_FLIGHT_MAX);
-        assert!(calls.values().all(|ranks| ranks.len() <= self.settings.batch));
+        assert!(calls.len() <= MAX_IN_FLIGHT);
+        assert!(calls.values().all(|ranks| ranks.len() <= self.settings.batch_size));
         let bulk = calls.values().filter(|ranks| ranks.iter().any(|rank| *rank > 0)).count();
-        assert!(bulk < IN_FLIGHT_MAX, "no call is reserved for readers");
+        assert!(bulk < MAX_IN_FLIGHT, "no call is reserved for readers");
     }
 
     fn check(&self) {
         for (chunk, rank, _) in self.in_flight.values() {
             assert_eq!(self.rank(*chunk), Some(*rank), "chunk {chunk} in flight as {rank}");
-            assert!(self.lets(*rank), "chunk {chunk} is in flight but may not run now");
+            assert!(self.admits(*rank), "chunk {chunk} is in flight but may not run now");
         }
         for (id, job) in &self.jobs {
             let is_over = job.deadline.is_some_and(|deadline| deadline <= self.now)
-                || job.ttl.is_some_and(|ttl| job.moved_at.after(ttl) <= self.now);
-            assert!(job.ending.is_none() && !is_over && !job.missing.is_empty(), "job {id} did not end");
+                || job.ttl.is_some_and(|ttl| job.last_progress_at.after(ttl) <= self.now);
+            assert!(
+                job.expected_outcome.is_none() && !is_over && !job.missing.is_empty(),
+                "job {id} did not end"
+            );
             let progress = self.planner.progress(JobId(*id), self.now).expect("the job exists");
             assert_eq!(progress.total.chunks - progress.done.chunks, job.missing.len() as u64);
         }
-        let census = self.planner.census();
+        let stats = self.planner.stats();
         assert_eq!(
-            (census.jobs, census.chunks, census.in_flight),
+            (stats.jobs, stats.chunks, stats.in_flight),
             (self.jobs.len(), self.wanted().len(), self.calls().len())
         );
         let wake_at = self.planner.wake_at();
         assert!(wake_at.is_none_or(|at| at > self.now), "a busy loop: {wake_at:?} at {:?}", self.now);
         for chunk in self.wanted() {
-            let is_free = self.rank(chunk).is_some_and(|rank| self.lets(rank));
+            let may_start = self.rank(chunk).is_some_and(|rank| self.admits(rank));
             let is_idle = self.in_flight.is_empty();
-            assert!(!is_free || !is_idle || wake_at.is_some(), "chunk {chunk} waits without a wake-up");
+            assert!(!may_start || !is_idle || wake_at.is_some(), "chunk {chunk} waits without a wake-up");
         }
     }
 
-    fn end_wanting(&mut self, chunk: u32, outcome: JobOutcome) {
+    fn fail_jobs_wanting(&mut self, chunk: u32, outcome: JobOutcome) {
         let wants = |job: &&mut Job| job.missing.contains(&chunk);
-        self.jobs.values_mut().filter(wants).for_each(|job| job.ending = Some(outcome));
+        self.jobs.values_mut().filter(wants).for_each(|job| job.expected_outcome = Some(outcome));
     }
 
     fn transfer(&mut self, job: u64, rank: u8, chunks: u16, wait: [Option<u64>; 2]) {
         let missing: BTreeSet<u32> = (0..16).filter(|bit| chunks >> bit & 1 == 1).collect();
         let [wait, ttl] = wait.map(|ms| ms.map(Duration::from_millis));
         let deadline = wait.map(|wait| self.now.after(wait));
-        let of = NodeId(job % 2);
-        let transfer =
-            TransferRequest { of, deadline, ttl, ..transfer(job, urgency_of(rank), missing.iter().copied()) };
+        let file = NodeId(job % 2);
+        let transfer = TransferRequest {
+            file,
+            deadline,
+            ttl,
+            ..transfer(job, urgency_for_rank(rank), missing.iter().copied())
+        };
         let accepted = self.planner.handle(self.now, PlannerEvent::TransferRequest(transfer));
         assert_eq!(accepted.is_err(), self.jobs.contains_key(&job));
         if accepted.is_ok() {
-            let ending = missing.is_empty().then_some(JobOutcome::Done);
-            let reader = (rank == 0).then(|| self.now.after(self.settings.reader_wait));
-            let deadline = deadline.or(reader);
-            let made = Job { rank, missing, is_paused: false, deadline, ttl, moved_at: self.now, ending };
-            self.jobs.insert(job, made);
+            let expected_outcome = missing.is_empty().then_some(JobOutcome::Done);
+            let reader_deadline = (rank == 0).then(|| self.now.after(self.settings.reader_timeout));
+            let deadline = deadline.or(reader_deadline);
+            let model_job = Job {
+                rank,
+                missing,
+                is_paused: false,
+                deadline,
+                ttl,
+                last_progress_at: self.now,
+                expected_outcome,
+            };
+            self.jobs.insert(job, model_job);
         }
     }
 
-    fn picked(&self, which: u8) -> Option<(RequestId, u32)> {
+    fn pick_request(&self, index: u8) -> Option<(RequestId, u32)> {
         let count = self.in_flight.len().max(1);
-        self.in_flight.iter().nth(usize::from(which) % count).map(|(id, (chunk, ..))| (*id, *chunk))
+        self.in_flight.iter().nth(usize::from(index) % count).map(|(id, (chunk, ..))| (*id, *chunk))
     }
 
     fn arrive(&mut self, chunk: u32) {
         for job in self.jobs.values_mut() {
             if job.missing.remove(&chunk) {
-                job.moved_at = self.now;
-                job.ending = job.missing.is_empty().then_some(JobOutcome::Done);
+                job.last_progress_at = self.now;
+                job.expected_outcome = job.missing.is_empty().then_some(JobOutcome::Done);
             }
         }
     }
 
-    fn answer(&mut self, step: &Step, request: RequestId, chunk: u32) -> PlannerEvent {
+    fn respond(&mut self, step: &Step, request: RequestId, chunk: u32) -> PlannerEvent {
         match *step {
             Step::Arrive(_) => {
                 self.arrive(chunk);
                 self.in_flight.remove(&request);
-                self.excused.remove(&chunk);
+                self.retrying_until.remove(&chunk);
                 PlannerEvent::Arrived(request)
             }
-            Step::Fail(_, how, jitter) => {
+            Step::Fail(_, failure_kind, jitter) => {
                 self.in_flight.remove(&request);
-                self.excused.insert(chunk, self.now.after(retry::CEILING));
-                let retry_after = (how == 1).then_some(Duration::from_secs(7));
-                let failure = match how {
+                self.retrying_until.insert(chunk, self.now.after(retry::MAX_DELAY));
+                let retry_after = (failure_kind == 1).then_some(Duration::from_secs(7));
+                let failure = match failure_kind {
                     0..=4 => RequestFailure::Unavailable { retry_after },
-                    5 | 6 => RequestFailure::WrongBody,
-                    _ => RequestFailure::Refused(ErrorKind::Denied),
+                    5 | 6 => RequestFailure::HashMismatch,
+                    _ => RequestFailure::Rejected(ErrorKind::Denied),
                 };
-                if how == 7 {
-                    self.end_wanting(chunk, JobOutcome::Refused(ErrorKind::Denied));
+                if failure_kind == 7 {
+                    self.fail_jobs_wanting(chunk, JobOutcome::Rejected(ErrorKind::Denied));
                 }
                 PlannerEvent::Failed(request, failure, jitter)
             }
@@ -256,20 +275,20 @@ impl Machine {
         }
     }
 
-    fn take(&mut self, step: &Step) {
+    fn apply(&mut self, step: &Step) {
         let event = match *step {
             Step::Submit { job, urgency, chunks, wait_ms, ttl_ms } => {
                 return self.transfer(job, urgency, chunks, [wait_ms, ttl_ms]);
             }
             Step::Reprioritize(id, rank) => {
-                let reader = self.now.after(self.settings.reader_wait);
+                let reader_deadline = self.now.after(self.settings.reader_timeout);
                 if let Some(job) = self.jobs.get_mut(&id) {
                     job.rank = rank;
                     if rank == 0 {
-                        job.deadline.get_or_insert(reader);
+                        job.deadline.get_or_insert(reader_deadline);
                     }
                 }
-                PlannerEvent::Reprioritize(JobId(id), urgency_of(rank))
+                PlannerEvent::Reprioritize(JobId(id), urgency_for_rank(rank))
             }
             Step::Pause(scope, is_paused) => {
                 let scope = scope_of(scope);
@@ -285,74 +304,74 @@ impl Machine {
             }
             Step::Cancel(id) => {
                 if let Some(job) = self.jobs.get_mut(&id) {
-                    job.ending = Some(JobOutcome::Cancelled);
+                    job.expected_outcome = Some(JobOutcome::Cancelled);
                 }
                 PlannerEvent::Cancel(JobId(id))
             }
-            Step::Arrive(which) | Step::Fail(which, ..) => {
-                let Some((request, chunk)) = self.picked(which) else { return };
-                self.answer(step, request, chunk)
+            Step::Arrive(index) | Step::Fail(index, ..) => {
+                let Some((request, chunk)) = self.pick_request(index) else { return };
+                self.respond(step, request, chunk)
             }
-            Step::Store(which) => {
+            Step::Store(index) => {
                 let wanted = self.wanted();
-                let stored = wanted.iter().nth(usize::from(which) % wanted.len().max(1));
+                let stored = wanted.iter().nth(usize::from(index) % wanted.len().max(1));
                 let Some(stored) = stored.copied() else { return };
                 self.arrive(stored);
-                self.excused.remove(&stored);
+                self.retrying_until.remove(&stored);
                 PlannerEvent::Stored(chunk(stored))
             }
             Step::Online(is_online) => {
                 self.is_offline = !is_online;
                 if is_online {
-                    self.excused.clear();
+                    self.retrying_until.clear();
                 }
                 if is_online { PlannerEvent::Online } else { PlannerEvent::Offline }
             }
-            Step::HoldReaders(holds) => {
-                self.settings.pause_holds_readers = holds;
-                PlannerEvent::Set(self.settings)
+            Step::BlockReaders(blocks_readers) => {
+                self.settings.pause_blocks_readers = blocks_readers;
+                PlannerEvent::SetSettings(self.settings)
             }
-            Step::Pass(ms) => return self.now = self.now.after(Duration::from_millis(ms)),
-            Step::PassToWake => return self.now = self.planner.wake_at().unwrap_or(self.now),
+            Step::Advance(ms) => return self.now = self.now.after(Duration::from_millis(ms)),
+            Step::AdvanceToWake => return self.now = self.planner.wake_at().unwrap_or(self.now),
         };
-        self.planner.handle(self.now, event).expect("only new jobs are refused");
+        self.planner.handle(self.now, event).expect("only new jobs can be rejected");
     }
 
-    /// Lets everything run and complete. All jobs must end.
+    /// Resumes everything and completes all requests. Every job must finish.
     fn finish(&mut self) {
-        self.take(&Step::Online(true));
-        (0..8).for_each(|scope| self.take(&Step::Pause(scope, false)));
+        self.apply(&Step::Online(true));
+        (0..8).for_each(|scope| self.apply(&Step::Pause(scope, false)));
         for _ in 0..1000 {
             self.drain();
             self.check();
             if !self.in_flight.is_empty() {
-                self.take(&Step::Arrive(0));
+                self.apply(&Step::Arrive(0));
             } else if self.jobs.is_empty() {
                 break;
             } else {
-                self.take(&Step::PassToWake);
+                self.apply(&Step::AdvanceToWake);
             }
         }
-        assert_eq!(self.planner.census().chunks + self.planner.census().jobs, 0, "a job did not end");
-        assert_eq!(self.planner.census().waiting, 0);
+        assert_eq!(self.planner.stats().chunks + self.planner.stats().jobs, 0, "a job did not end");
+        assert_eq!(self.planner.stats().waiting, 0);
         assert_eq!(self.planner.wake_at(), None);
     }
 }
 
-fn history(batch: usize, steps: &[Step]) {
-    let settings = PlannerSettings { batch, ..PlannerSettings::default() };
+fn run_history(batch_size: usize, steps: &[Step]) {
+    let settings = PlannerSettings { batch_size, ..PlannerSettings::default() };
     let mut machine = Machine {
         planner: Planner::new(settings),
         now: Tick(1),
         settings,
         jobs: BTreeMap::new(),
         in_flight: BTreeMap::new(),
-        excused: BTreeMap::new(),
+        retrying_until: BTreeMap::new(),
         is_offline: false,
         is_paused: false,
     };
     for step in steps {
-        machine.take(step);
+        machine.apply(step);
         machine.drain();
         machine.check();
     }
@@ -367,6 +386,6 @@ proptest! {
         batch in 1..4usize,
         steps in prop::collection::vec(step(), 1..120),
     ) {
-        history(batch, &steps);
+        run_history(batch, &steps);
     }
 }

@@ -1,4 +1,4 @@
-//! Pausing, resuming, being offline, and timeouts of jobs.
+//! Tests pausing, resuming, going offline, and job timeouts.
 
 use super::world::{World, chunk, number, requested, transfer};
 use larder_core::ErrorKind;
@@ -36,10 +36,10 @@ fn paused_job_stops_and_resumes_where_it_was() {
         (vec![10, 11], TransferState::Paused, TransferState::InProgress)
     );
     (4..6).for_each(|request| world.handle(PlannerEvent::Arrived(RequestId(request))));
-    assert_eq!(world.ended(), [(2, JobOutcome::Done)]);
+    assert_eq!(world.finished_jobs(), [(2, JobOutcome::Done)]);
     assert_eq!(world.planner.wake_at(), None);
     world.handle(PlannerEvent::Resume(TransferScope::Only(JobId(1))));
-    assert_eq!(world.run_down(), [1, 2, 3, 4, 5]);
+    assert_eq!(world.run_to_completion(), [1, 2, 3, 4, 5]);
 }
 
 #[test]
@@ -51,42 +51,47 @@ fn chunks_that_arrive_after_a_pause_are_not_requested_again() {
     assert_eq!(world.actions(), [PlannerAction::Abandon(RequestId(2)), PlannerAction::Abandon(RequestId(1))]);
     world.handle(PlannerEvent::Stored(chunk(0)));
     world.handle(PlannerEvent::Resume(TransferScope::All));
-    assert_eq!(world.numbers(), [1]);
+    assert_eq!(world.started_chunks(), [1]);
     world.handle(PlannerEvent::Stored(chunk(1)));
     assert_eq!(
         world.actions(),
-        [PlannerAction::Abandon(RequestId(3)), PlannerAction::Ended(JobId(1), JobOutcome::Done)]
+        [PlannerAction::Abandon(RequestId(3)), PlannerAction::Finished(JobId(1), JobOutcome::Done)]
     );
 }
 
 #[test]
-fn chunk_of_a_paused_job_moves_if_another_job_wants_it() {
+fn paused_jobs_chunk_is_fetched_if_another_job_wants_it() {
     let mut world = World::new();
     world.transfer(1, requested(9), [1, 2]);
     world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
     world.transfer(2, Urgency::Pin, [2, 3]);
-    assert_eq!(world.run_down(), [2, 3]);
+    assert_eq!(world.run_to_completion(), [2, 3]);
     assert_eq!(world.planner.progress(JobId(1), world.now).expect("job 1 exists").done.chunks, 1);
 }
 
 #[test]
 fn pausing_everything_spares_readers_unless_configured() {
-    for holds in [false, true] {
-        let mut world =
-            World::with(PlannerSettings { pause_holds_readers: holds, ..PlannerSettings::default() });
+    for blocks_readers in [false, true] {
+        let mut world = World::with_settings(PlannerSettings {
+            pause_blocks_readers: blocks_readers,
+            ..PlannerSettings::default()
+        });
         world.transfer(1, Urgency::Readahead, [1]);
         world.handle(PlannerEvent::Pause(TransferScope::All));
         world.transfer(2, Urgency::Reader, [2]);
-        assert_eq!(world.numbers(), if holds { vec![] } else { vec![2] });
-        assert_eq!(state(&world, 2), if holds { TransferState::Paused } else { TransferState::InProgress });
-        world.handle(PlannerEvent::Set(PlannerSettings {
-            pause_holds_readers: !holds,
+        assert_eq!(world.started_chunks(), if blocks_readers { vec![] } else { vec![2] });
+        assert_eq!(
+            state(&world, 2),
+            if blocks_readers { TransferState::Paused } else { TransferState::InProgress }
+        );
+        world.handle(PlannerEvent::SetSettings(PlannerSettings {
+            pause_blocks_readers: !blocks_readers,
             ..PlannerSettings::default()
         }));
         let changed = world.actions();
         assert!(
             matches!(
-                (holds, &changed[..]),
+                (blocks_readers, &changed[..]),
                 (true, [PlannerAction::Start(_)]) | (false, [PlannerAction::Abandon(_)])
             ),
             "{changed:?}"
@@ -96,30 +101,31 @@ fn pausing_everything_spares_readers_unless_configured() {
 
 #[test]
 fn paused_reader_continues_unless_configured() {
-    let mut world = World::with(PlannerSettings { pause_holds_readers: true, ..PlannerSettings::default() });
+    let mut world =
+        World::with_settings(PlannerSettings { pause_blocks_readers: true, ..PlannerSettings::default() });
     world.transfer(1, Urgency::Reader, [1]);
     world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
-    assert!(world.numbers().is_empty());
-    world.handle(PlannerEvent::Set(PlannerSettings::default()));
-    assert_eq!(world.numbers(), [1]);
+    assert!(world.started_chunks().is_empty());
+    world.handle(PlannerEvent::SetSettings(PlannerSettings::default()));
+    assert_eq!(world.started_chunks(), [1]);
 }
 
 #[test]
-fn pauses_of_a_job_and_of_all_are_independent() {
+fn job_pause_and_global_pause_are_independent() {
     let mut world = World::new();
     world.transfer(1, requested(5), [1]);
     world.transfer(2, requested(5), [2]);
     world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
     world.handle(PlannerEvent::Pause(TransferScope::All));
-    assert!(world.numbers().is_empty());
+    assert!(world.started_chunks().is_empty());
     world.handle(PlannerEvent::Resume(TransferScope::All));
-    assert_eq!(world.numbers(), [2]);
+    assert_eq!(world.started_chunks(), [2]);
     world.handle(PlannerEvent::Resume(TransferScope::Only(JobId(1))));
-    assert_eq!(world.numbers(), [1]);
+    assert_eq!(world.started_chunks(), [1]);
 }
 
 #[test]
-fn offline_nothing_starts_and_readers_end_at_their_deadline() {
+fn offline_starts_nothing_and_readers_time_out() {
     let mut world = World::new();
     world.transfer(1, Urgency::Reader, [1]);
     world.transfer(2, Urgency::Pin, [2]);
@@ -128,15 +134,15 @@ fn offline_nothing_starts_and_readers_end_at_their_deadline() {
     assert_eq!(world.actions(), [PlannerAction::Abandon(RequestId(2)), PlannerAction::Abandon(RequestId(1))]);
     assert_eq!(world.planner.wake_at(), Some(world.now.after(30 * SECOND)));
     world.pass(30 * SECOND);
-    assert_eq!(world.ended(), [(1, JobOutcome::TimedOut)]);
-    assert_eq!(JobOutcome::TimedOut.kind(), Some(ErrorKind::Unavailable));
+    assert_eq!(world.finished_jobs(), [(1, JobOutcome::TimedOut)]);
+    assert_eq!(JobOutcome::TimedOut.error_kind(), Some(ErrorKind::Unavailable));
     assert_eq!(world.planner.wake_at(), None);
     world.handle(PlannerEvent::Online);
-    assert_eq!(world.numbers(), [2]);
+    assert_eq!(world.started_chunks(), [2]);
 }
 
 #[test]
-fn reader_ends_at_its_deadline_and_its_chunk_stays_for_others() {
+fn reader_timeout_keeps_shared_chunks() {
     let mut world = World::new();
     let deadline = Some(world.now.after(SECOND));
     world.transfer(1, Urgency::Pin, [1]);
@@ -151,7 +157,7 @@ fn reader_ends_at_its_deadline_and_its_chunk_stays_for_others() {
         world.actions(),
         [
             PlannerAction::Abandon(RequestId(2)),
-            PlannerAction::Ended(JobId(2), JobOutcome::TimedOut),
+            PlannerAction::Finished(JobId(2), JobOutcome::TimedOut),
             PlannerAction::Reprioritize(RequestId(1), Urgency::Pin),
         ]
     );
@@ -171,5 +177,5 @@ fn job_expires_if_no_chunk_arrives_for_its_ttl() {
     assert_eq!(world.actions(), [PlannerAction::Abandon(RequestId(1))]);
     assert_eq!(world.planner.wake_at(), Some(world.now.after(10 * SECOND)));
     world.pass(10 * SECOND);
-    assert_eq!(world.ended(), [(1, JobOutcome::Expired)]);
+    assert_eq!(world.finished_jobs(), [(1, JobOutcome::Expired)]);
 }

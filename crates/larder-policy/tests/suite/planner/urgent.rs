@@ -11,74 +11,79 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-/// What a response sends before it is the turn of the next one.
-const PIECE_BYTES: u32 = 16 << 10;
-const PIECES_PER_MIB: u32 = (1 << 20) / PIECE_BYTES;
+/// The number of bytes that a response sends before the next response gets its turn.
+const BLOCK_BYTES: u32 = 16 << 10;
+const BLOCKS_PER_MIB: u32 = (1 << 20) / BLOCK_BYTES;
 
-/// A connection that the responses of all calls share evenly.
+/// A connection that is shared evenly among the responses of all calls.
 struct Connection {
     world: World,
-    piece_time: Duration,
+    block_time: Duration,
     size_bytes: fn(u32) -> u32,
     /// The responses that are being sent, each with the first request of its call.
     responses: VecDeque<(RequestId, VecDeque<Part>)>,
     /// How often each chunk was requested.
-    requests: BTreeMap<u32, u32>,
+    request_counts: BTreeMap<u32, u32>,
 }
 
 /// A chunk of a response.
 struct Part {
     request: RequestId,
     number: u32,
-    left_bytes: u32,
+    remaining_bytes: u32,
     is_wanted: bool,
 }
 
 impl Connection {
     fn new(mib_per_s: u32, size_bytes: fn(u32) -> u32) -> Self {
-        let reader_wait = Duration::from_secs(1_000_000);
+        let reader_timeout = Duration::from_secs(1_000_000);
         Self {
-            world: World::with(PlannerSettings { batch: 32, reader_wait, ..PlannerSettings::default() }),
-            piece_time: Duration::from_secs(1) / (mib_per_s * PIECES_PER_MIB),
+            world: World::with_settings(PlannerSettings {
+                batch_size: 32,
+                reader_timeout,
+                ..PlannerSettings::default()
+            }),
+            block_time: Duration::from_secs(1) / (mib_per_s * BLOCKS_PER_MIB),
             size_bytes,
             responses: VecDeque::new(),
-            requests: BTreeMap::new(),
+            request_counts: BTreeMap::new(),
         }
     }
 
-    /// Requests chunks of a file that has the number of the job.
+    /// Requests chunks of a file whose node id is the job number.
     fn transfer(&mut self, job: u64, urgency: Urgency, numbers: Range<u32>) {
         let chunks = numbers.map(|number| (chunk(number), (self.size_bytes)(number))).collect();
-        let request = TransferRequest { of: NodeId(job), chunks, ..transfer(job, urgency, []) };
+        let request = TransferRequest { file: NodeId(job), chunks, ..transfer(job, urgency, []) };
         self.world.handle(PlannerEvent::TransferRequest(request));
     }
 
-    fn has_ended(&self, job: u64) -> bool {
+    fn is_finished(&self, job: u64) -> bool {
         self.world.planner.progress(JobId(job), self.world.now).is_none()
     }
 
-    /// Sends until the job has ended. Returns the time that it took.
+    /// Sends until the job finishes. Returns the elapsed time.
     fn finish(&mut self, job: u64) -> Duration {
-        let begun = self.world.now;
-        while !self.has_ended(job) {
+        let start = self.world.now;
+        while !self.is_finished(job) {
             self.send();
         }
-        self.world.now.since(begun)
+        self.world.now.since(start)
     }
 
-    /// Carries out the planner's actions, and sends the next piece.
+    /// Performs the planner's actions, and sends the next `BLOCK_BYTES` of one response.
     fn send(&mut self) {
         for action in self.world.actions() {
             match action {
                 PlannerAction::Start(request) => self.start(request),
                 PlannerAction::Abandon(request) => self.abandon(request),
-                PlannerAction::Reprioritize(..) | PlannerAction::Ended(..) => {}
+                PlannerAction::Reprioritize(..) | PlannerAction::Finished(..) => {}
             }
         }
-        let (with, mut parts) = self.responses.pop_front().expect("there is work, but nothing is requested");
-        self.world.pass(self.piece_time);
-        parts[0].left_bytes = parts[0].left_bytes.saturating_sub(PIECE_BYTES);
-        if parts[0].left_bytes == 0
+        let (call_id, mut parts) =
+            self.responses.pop_front().expect("there is work, but nothing is requested");
+        self.world.pass(self.block_time);
+        parts[0].remaining_bytes = parts[0].remaining_bytes.saturating_sub(BLOCK_BYTES);
+        if parts[0].remaining_bytes == 0
             && let Some(Part { request, number, is_wanted, .. }) = parts.pop_front()
         {
             self.world.handle(if is_wanted {
@@ -87,18 +92,18 @@ impl Connection {
                 PlannerEvent::Stored(chunk(number))
             });
         }
-        self.responses.push_back((with, parts));
+        self.responses.push_back((call_id, parts));
         self.close_unwanted();
     }
 
     fn start(&mut self, request: ChunkRequest) {
         let number = number(request.chunk);
-        *self.requests.entry(number).or_default() += 1;
-        let left_bytes = (self.size_bytes)(number);
-        let part = Part { request: request.id, number, left_bytes, is_wanted: true };
-        match self.responses.iter_mut().find(|(with, _)| *with == request.with) {
+        *self.request_counts.entry(number).or_default() += 1;
+        let remaining_bytes = (self.size_bytes)(number);
+        let part = Part { request: request.id, number, remaining_bytes, is_wanted: true };
+        match self.responses.iter_mut().find(|(call_id, _)| *call_id == request.call_id) {
             Some((_, parts)) => parts.push_back(part),
-            None => self.responses.push_back((request.with, VecDeque::from([part]))),
+            None => self.responses.push_back((request.call_id, VecDeque::from([part]))),
         }
     }
 
@@ -108,7 +113,7 @@ impl Connection {
         self.close_unwanted();
     }
 
-    /// Ends the responses without a wanted chunk.
+    /// Closes the responses that have no wanted chunks left.
     fn close_unwanted(&mut self) {
         self.responses.retain(|(_, parts)| parts.iter().any(|part| part.is_wanted));
     }
@@ -117,46 +122,46 @@ impl Connection {
 #[test]
 fn an_urgent_file_waits_for_one_less_urgent_chunk() {
     for (urgency, count) in [(Urgency::Reader, 1), (Urgency::Reader, 4), (requested(9), 6)] {
-        // At different moments of a chunk.
-        for pieces in (640..704).step_by(5) {
+        // Start the urgent job at different points in a chunk's transfer.
+        for blocks in (640..704).step_by(5) {
             let mut connection = Connection::new(1, |_| SIZE_BYTES);
             connection.transfer(1, requested(2), 0..80);
-            (0..pieces).for_each(|_| connection.send());
+            (0..blocks).for_each(|_| connection.send());
             connection.transfer(2, urgency, 1000..1000 + count);
             let took = connection.finish(2);
             let at_most = Duration::from_millis(250) * (count + 1);
-            assert!(took <= at_most, "{took:?} for {count} chunks as {urgency:?}, after {pieces} pieces");
+            assert!(took <= at_most, "{took:?} for {count} chunks as {urgency:?}, after {blocks} pieces");
             connection.finish(1);
-            assert!(connection.requests.values().all(|requests| *requests <= 2));
+            assert!(connection.request_counts.values().all(|requests| *requests <= 2));
         }
     }
 }
 
-/// Reads chunks one after the other while 80 chunks are fetched. Returns how many were read, and how often a
-/// chunk was requested again.
-fn read_beside_a_fetch(mib_per_s: u32, size_bytes: fn(u32) -> u32) -> (u32, u32) {
+/// Reads chunks one by one while 80 other chunks are being fetched. Returns the number of reads and the
+/// number of repeated requests.
+fn read_during_a_fetch(mib_per_s: u32, size_bytes: fn(u32) -> u32) -> (u32, u32) {
     let mut connection = Connection::new(mib_per_s, size_bytes);
     connection.transfer(1, Urgency::Pin, 0..80);
     (0..160).for_each(|_| connection.send());
     let mut reads = 0;
-    while !connection.has_ended(1) {
+    while !connection.is_finished(1) {
         connection.transfer(2 + u64::from(reads), Urgency::Reader, 1000 + reads..1001 + reads);
         connection.finish(2 + u64::from(reads));
         reads += 1;
     }
-    (reads, connection.requests.values().map(|requests| requests - 1).sum())
+    (reads, connection.request_counts.values().map(|requests| requests - 1).sum())
 }
 
 #[test]
-fn a_fetch_goes_on_beside_constant_reads() {
-    let (reads, repeated) = read_beside_a_fetch(1, |_| SIZE_BYTES);
+fn fetch_progresses_despite_constant_reads() {
+    let (reads, repeated) = read_during_a_fetch(1, |_| SIZE_BYTES);
     assert!(reads < 160 && repeated < 8, "{reads} reads, {repeated} chunks were requested again");
 }
 
 #[test]
 fn small_reads_and_fast_connections_abandon_nothing() {
-    assert_eq!(read_beside_a_fetch(16, |_| SIZE_BYTES).1, 0);
-    assert_eq!(read_beside_a_fetch(1, |number| if number < 1000 { SIZE_BYTES } else { PIECE_BYTES }).1, 0);
+    assert_eq!(read_during_a_fetch(16, |_| SIZE_BYTES).1, 0);
+    assert_eq!(read_during_a_fetch(1, |number| if number < 1000 { SIZE_BYTES } else { BLOCK_BYTES }).1, 0);
 }
 
 fn urgency() -> impl Strategy<Value = Urgency> {
@@ -172,21 +177,21 @@ proptest! {
     #![proptest_config(property_config(100))]
 
     #[test]
-    fn all_work_ends_and_no_chunk_is_abandoned_twice(
+    fn all_jobs_finish_and_no_chunk_is_abandoned_twice(
         mib_per_s in prop::sample::select(vec![1, 3, 16]),
         files in prop::collection::vec((urgency(), 1..20_u32, 0..200), 1..8),
     ) {
         // All sizes from 64 KiB to 1 MiB.
         let mut connection = Connection::new(mib_per_s, |number| (1 + number % 16) * (64 << 10));
-        for (job, (urgency, count, pieces)) in (0_u32..).zip(&files) {
+        for (job, (urgency, count, blocks)) in (0_u32..).zip(&files) {
             connection.transfer(job.into(), *urgency, job * 100..job * 100 + count);
-            for _ in 0..*pieces {
-                if (0..=job).any(|job| !connection.has_ended(job.into())) {
+            for _ in 0..*blocks {
+                if (0..=job).any(|job| !connection.is_finished(job.into())) {
                     connection.send();
                 }
             }
         }
         (0..files.len() as u64).for_each(|job| _ = connection.finish(job));
-        assert!(connection.requests.values().all(|requests| *requests <= 2), "{:?}", connection.requests);
+        assert!(connection.request_counts.values().all(|requests| *requests <= 2), "{:?}", connection.request_counts);
     }
 }

@@ -30,9 +30,9 @@ pub fn transfer(job: u64, urgency: Urgency, chunks: impl IntoIterator<Item = u32
     TransferRequest {
         job: JobId(job),
         urgency,
-        of: NodeId(1),
+        file: NodeId(1),
         chunks: chunks.into_iter().map(|number| (chunk(number), SIZE_BYTES)).collect(),
-        here: Amount::default(),
+        already_local: Amount::default(),
         deadline: None,
         ttl: None,
     }
@@ -45,10 +45,10 @@ pub struct World {
 
 impl World {
     pub fn new() -> Self {
-        Self::with(PlannerSettings::default())
+        Self::with_settings(PlannerSettings::default())
     }
 
-    pub fn with(settings: PlannerSettings) -> Self {
+    pub fn with_settings(settings: PlannerSettings) -> Self {
         Self { planner: Planner::new(settings), now: Tick(1_000_000_000) }
     }
 
@@ -81,26 +81,25 @@ impl World {
     }
 
     /// Returns the numbers of the chunks that start now.
-    pub fn numbers(&mut self) -> Vec<u32> {
+    pub fn started_chunks(&mut self) -> Vec<u32> {
         self.started().iter().map(|request| number(request.chunk)).collect()
     }
 
-    /// Returns the jobs that end now.
-    pub fn ended(&mut self) -> Vec<(u64, JobOutcome)> {
-        let ended = |action| match action {
-            PlannerAction::Ended(job, outcome) => Some((job.0, outcome)),
+    /// Returns the jobs that finish now, with their outcomes.
+    pub fn finished_jobs(&mut self) -> Vec<(u64, JobOutcome)> {
+        let finished_jobs = |action| match action {
+            PlannerAction::Finished(job, outcome) => Some((job.0, outcome)),
             _ => None,
         };
-        self.actions().into_iter().filter_map(ended).collect()
+        self.actions().into_iter().filter_map(finished_jobs).collect()
     }
 
     pub fn fail(&mut self, request: RequestId, failure: RequestFailure, jitter: u32) {
         self.handle(PlannerEvent::Failed(request, failure, jitter));
     }
 
-    /// Completes all requests, one after the other. Returns the numbers of their chunks in the order of
-    /// start.
-    pub fn run_down(&mut self) -> Vec<u32> {
+    /// Completes all requests one by one. Returns their chunk numbers in the order the requests started.
+    pub fn run_to_completion(&mut self) -> Vec<u32> {
         let mut order = Vec::new();
         let mut in_flight = std::collections::VecDeque::new();
         loop {

@@ -1,5 +1,4 @@
-//! When the folders of both sides were changed last. Changes of users give them new times, and those of runs
-//! do not.
+//! Folder mtimes on both sides. User changes update a folder's mtime, but changes made by sync runs do not.
 
 use super::World;
 use larder_core::Timestamp;
@@ -8,9 +7,9 @@ use larder_policy::folder_sync::FolderTimes;
 use larder_policy::folder_sync::path::parent;
 
 impl World {
-    /// Gives the folder of `path` a new time, because a user has changed something in it.
+    /// Updates the mtime of the parent of `path`, because a user changed something in that folder.
     pub(super) fn touch(&mut self, on: Side, path: &[u8]) {
-        let time = Timestamp(self.number() as i64);
+        let time = Timestamp(self.next_number() as i64);
         if let Some(folder) = self.trees[on as usize].get(parent(path)) {
             self.times.insert(folder.id.number, time);
         }
@@ -20,15 +19,15 @@ impl World {
         self.times.get(&folder).copied().unwrap_or(Timestamp(folder as i64))
     }
 
-    /// Gives the folder `to`, which a run creates on side `on`, the time of the other side's.
+    /// Gives the folder `to`, which a run is creating on side `on`, the mtime of the source folder `from`.
     pub(super) fn copy_time(&mut self, on: Side, from: u64, to: u64) {
         let time = self.time(from);
         self.times.insert(to, time);
-        let server = if on == Side::Remote { to } else { from };
-        self.known_times.insert(server, FolderTimes::equal(time));
+        let remote_number = if on == Side::Remote { to } else { from };
+        self.recorded_times.insert(remote_number, FolderTimes::equal(time));
     }
 
-    /// Returns the numbers of the folders that both sides have: that of the local one first.
+    /// Returns the local and remote item numbers of each folder that exists on both sides.
     fn folders(&mut self) -> Vec<[u64; 2]> {
         let local = self.local();
         let remote = &self.trees[1];
@@ -37,31 +36,31 @@ impl World {
         folders.map(|pair| pair.map(|item| item.id.number)).collect()
     }
 
-    /// Notes the present times, as a run does before it changes anything.
-    pub(super) fn note_times(&mut self) {
+    /// Records the current mtimes, as a run does before changing anything.
+    pub(super) fn record_times(&mut self) {
         for pair in self.folders() {
-            let now = pair.map(|folder| Some(self.time(folder)));
-            self.known_times.entry(pair[1]).or_default().note(now);
+            let mtimes = pair.map(|folder| Some(self.time(folder)));
+            self.recorded_times.entry(pair[1]).or_default().observe(mtimes);
         }
     }
 
-    /// Gives each folder the time that it has on the other side. Returns `None` if the run is interrupted.
-    pub(super) fn settle_times(&mut self) -> Option<()> {
+    /// Brings each folder's mtime in line with the other side. Returns `None` if the run is interrupted.
+    pub(super) fn sync_times(&mut self) -> Option<()> {
         for pair in self.folders() {
             for side in Side::BOTH {
-                let mut known = self.known_times[&pair[1]];
-                if known.is_late(side) {
-                    self.times.insert(pair[side as usize], known.wanted());
+                let mut recorded = self.recorded_times[&pair[1]];
+                if recorded.needs_update(side) {
+                    self.times.insert(pair[side as usize], recorded.wanted());
                     self.step()?;
-                    known.note_given(side, known.wanted());
-                    self.known_times.insert(pair[1], known);
+                    recorded.record_applied(side, recorded.wanted());
+                    self.recorded_times.insert(pair[1], recorded);
                 }
             }
         }
         Some(())
     }
 
-    /// Returns true if all folders have the same time on both sides.
+    /// Returns true if every folder has the same mtime on both sides.
     pub(super) fn has_equal_times(&mut self) -> bool {
         self.folders().into_iter().all(|[here, there]| self.time(here) == self.time(there))
     }

@@ -1,0 +1,70 @@
+//! The wire protocol between a device and its server, as specified in this crate's `PROTOCOL.md`.
+//!
+//! Client and server share the message types (`node`, `entry`, `step`, `messages`) and size limits (`limits`)
+//! defined here, so they cannot disagree. The crate only encodes, decodes and validates; it does no I/O.
+//!
+//! Start with [`Origin`], the trait through which a device talks to a server. The `Wire…` types, such as
+//! [`WireNode`] and [`WireOutboxEntry`], are the JSON forms of the values that these calls exchange.
+//!
+//! Integers that may exceed 2^53 are encoded as strings, because some JSON parsers use floating point (RFC
+//! 8259 § 6). File names are strings in which `%` and any byte that is not valid UTF-8 are escaped as `%XX`.
+//! Binary data is base64 (RFC 4648 § 4). All input is validated before it becomes a node, so the other side
+//! cannot use a name to escape its folder.
+//!
+//! # Example
+//! ```
+//! use larder_device_proto::{unescape_bytes, parse_name, escape_bytes};
+//!
+//! // File names need not be valid UTF-8.
+//! let encoded = escape_bytes(b"caf\xE9.txt");
+//! assert_eq!(encoded, "caf%E9.txt");
+//! assert_eq!(unescape_bytes(&encoded).unwrap(), b"caf\xE9.txt");
+//!
+//! // Decoding a name rejects path traversal.
+//! assert!(parse_name("../secret").is_err());
+//! ```
+
+#![warn(unreachable_pub)]
+
+mod cancel;
+mod entry;
+mod file_chunk;
+mod host;
+mod limits;
+mod messages;
+mod node;
+mod origin;
+mod peers;
+mod rules;
+mod slices;
+mod step;
+mod text;
+
+pub use cancel::Cancel;
+pub use entry::{WireOutboxEntry, WireTimes};
+pub use file_chunk::FileChunk;
+pub use host::{
+    ChunkCall, ChunkReply, HostedFile, MAX_HOST_MESSAGE_BYTES, MAX_HOSTED_FILES, SendingPause, WireHostState,
+    WireHostedFile, WireHostedFiles,
+};
+pub use limits::{
+    ABSENT_CHUNK, CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
+    MAX_PUSH_ENTRIES, MAX_SOURCES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, MAX_XATTRS,
+};
+pub use messages::{
+    WireChange, WireChanges, WireIdRange, WireNotification, WirePage, WireProblem, WireProject,
+    WirePushRequest, WirePushResponse, WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace,
+};
+pub use node::{WireEntry, WireManifestRoot, WireNode};
+pub use origin::{
+    ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, QuotaSpace, RemoteChange,
+    RemoteProject, WaitOutcome,
+};
+pub use peers::{
+    MAX_PEER_LIST_BYTES, MAX_PEERS, WireListener, WirePeer, WirePeerAnnouncement, WirePeers, file_marker,
+    is_local, is_same_network,
+};
+pub use rules::RulesRecord;
+pub use slices::{SliceCipher, SliceRequest, SliceResponse, WantedSlices};
+pub use step::{WireLocation, WireRemoval, WireReplacedNode, WireStep};
+pub use text::{encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number, unescape_bytes};

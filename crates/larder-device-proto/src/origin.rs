@@ -1,0 +1,281 @@
+//! The interface through which a device talks to a server, and the types that its calls return.
+//!
+//! All calls are blocking and have a timeout. Everything received from the server is validated before use.
+
+use crate::{Cancel, FileChunk, HostedFile, RulesRecord, SendingPause, WantedSlices};
+use bytes::Bytes;
+use larder_core::{
+    ChunkId, Cursor, DrivePath, Error, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry, Result,
+};
+use std::time::Duration;
+
+/// A callback that receives the index and data of each requested chunk. The data is `None` if the source does
+/// not have the chunk.
+pub type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<()>;
+
+/// A project as the server describes it.
+#[derive(Clone, Debug)]
+pub struct RemoteProject {
+    /// The root folder.
+    pub root: NodeWithXattrs,
+    /// The current position in the change feed. Anything read afterward is at least this recent.
+    pub cursor: Cursor,
+}
+
+/// One page of a folder listing, sorted bytewise by name.
+#[derive(Clone, Debug, Default)]
+pub struct FolderPage {
+    /// Names and their nodes.
+    pub entries: Vec<(Name, NodeWithXattrs)>,
+    /// The name after which the next page starts, or `None` on the last page.
+    pub next: Option<Name>,
+}
+
+/// A change on the server. It carries the resulting state, so applying it twice or late is harmless.
+#[derive(Clone, Debug)]
+pub enum RemoteChange {
+    /// The node that a name in a folder now refers to.
+    Name {
+        /// The folder.
+        parent: NodeId,
+        /// The name.
+        name: Name,
+        /// The node, or `None` if the name no longer exists.
+        node: Option<Box<NodeWithXattrs>>,
+    },
+    /// The current state of a node.
+    Node(Box<NodeWithXattrs>),
+    /// A node whose last name was removed.
+    Gone(NodeId),
+}
+
+/// The reason that [`Origin::wait`] returned.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WaitOutcome {
+    /// There are new changes.
+    pub has_changes: bool,
+    /// The device's rules have changed.
+    pub rules_changed: bool,
+}
+
+/// The quota usage of a project.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuotaSpace {
+    /// Total size of the project's files, in bytes.
+    pub used_bytes: u64,
+    /// Bytes remaining under the quota.
+    pub available_bytes: u64,
+}
+
+/// One page of the change feed.
+#[derive(Clone, Debug, Default)]
+pub struct FeedPage {
+    /// The changes, oldest first.
+    pub changes: Vec<RemoteChange>,
+    /// The feed position after the last change.
+    pub cursor: Cursor,
+    /// Whether more changes follow this page.
+    pub more: bool,
+    /// The project's quota usage, or `None` if it has no quota.
+    pub space: Option<QuotaSpace>,
+}
+
+/// The server's response to pushed entries.
+#[derive(Debug, Default)]
+pub struct PushOutcome {
+    /// The number of entries that were applied durably, counting from the first.
+    pub applied: usize,
+    /// Why the next entry was rejected. `None` if all entries were applied, or if the rest need another
+    /// request.
+    pub rejected: Option<PushRejection>,
+    /// The current state of everything touched by the applied entries and the rejected entry.
+    pub changes: Vec<RemoteChange>,
+    /// A change feed position after the applied entries, or `None` if no entries were applied.
+    pub cursor: Option<Cursor>,
+}
+
+/// The reason the server rejected an entry.
+#[derive(Debug)]
+pub enum PushRejection {
+    /// The entry refers to chunks that the server does not have. These chunks must be uploaded first.
+    MissingChunks(Vec<ChunkId>),
+    /// A precondition failed, or the operation is not possible.
+    Failed(Error),
+}
+
+/// A project on a server, as seen from a device.
+///
+/// Any call may fail with `Unavailable` if the server is unreachable or times out, with `Denied` if the
+/// server no longer accepts the device, and with `Corrupt` if the response is invalid.
+pub trait Origin: Send + Sync {
+    /// Returns the project's root folder and current feed position.
+    ///
+    /// # Errors
+    /// `NotFound` if the project does not exist.
+    fn project(&self) -> Result<RemoteProject>;
+
+    /// Lists up to `limit` entries of a folder, starting after the name `after`.
+    ///
+    /// # Errors
+    /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
+    fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage>;
+
+    /// Looks up `name` in `folder`.
+    ///
+    /// # Errors
+    /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
+    fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
+
+    /// Fetches chunks of the file `file` in a single request.
+    ///
+    /// Calls `on_chunk` for each chunk as it arrives, passing its index in `ids` and its data, which has not
+    /// been verified yet. The data is `None` if the server does not have that chunk for this file. Chunks may
+    /// arrive out of order if peers supply some of them. Another thread can use `cancel` to make the call
+    /// fail with `Unavailable`.
+    ///
+    /// # Errors
+    /// An error from `on_chunk` aborts the call and is returned.
+    fn chunks(
+        &self,
+        file: NodeId,
+        ids: &[ChunkId],
+        cancel: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()>;
+
+    /// Returns true if any peers are known on this network, in which case [`Origin::slices`] may be able to
+    /// fetch from them. Never blocks.
+    fn has_peers(&self) -> bool {
+        false
+    }
+
+    /// Fetches as many of a file's missing slices (chunks) as peers can supply. Calls the callback once per
+    /// slice, in any order, passing its index in the list of missing slices and its data.
+    ///
+    /// # Errors
+    /// An error from the callback aborts the call and is returned. `Unavailable` if the call was canceled.
+    fn slices(&self, _wanted: &WantedSlices<'_>, _on_chunk: ChunkCallback<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Like [`Origin::chunks`], but fetches chunks of several files in a single request. The callback also
+    /// receives `None` for any chunk that the server would have to fetch from a host device. Use
+    /// [`Origin::chunks`] for those.
+    ///
+    /// # Errors
+    /// An error from the callback aborts the call and is returned.
+    fn file_chunks(&self, _wanted: &[FileChunk], _on_chunk: ChunkCallback<'_>) -> Result<()> {
+        Err(Error::unsupported("the server only sends chunks of one file per request"))
+    }
+
+    /// Returns the names of the devices that have published the file at `path`. The list is empty if the
+    /// server does not respond within a few seconds.
+    fn host_names(&self, _path: &DrivePath) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Warms up for the next call to [`Origin::chunks`], to reduce its latency.
+    fn warm_up(&self) {}
+
+    /// Returns a counter that increases whenever data arrives from the server. Callers use it to check that
+    /// the server is responsive.
+    fn received_counter(&self) -> u64;
+
+    /// Returns up to `limit` changes that follow the cursor `after`.
+    ///
+    /// # Errors
+    /// `Conflict` if the feed no longer reaches back that far.
+    fn changes(&self, after: &Cursor, limit: usize) -> Result<FeedPage>;
+
+    /// Returns the chunks among `ids` that the server does not have, in the same order. Takes at most
+    /// [`MAX_MISSING_QUERY_IDS`](crate::MAX_MISSING_QUERY_IDS) ids.
+    fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>>;
+
+    /// Checks that the quota allows another `growth_bytes`, before any chunks are uploaded.
+    ///
+    /// # Errors
+    /// `NoSpace` if a quota would be exceeded.
+    fn check_quota(&self, _growth_bytes: u64) -> Result<()> {
+        Ok(())
+    }
+
+    /// Uploads up to [`MAX_UPLOAD_CHUNKS`](crate::MAX_UPLOAD_CHUNKS) chunks, totaling at most
+    /// [`MAX_UPLOAD_BYTES`](crate::MAX_UPLOAD_BYTES), in a single request.
+    ///
+    /// # Errors
+    /// `NoSpace` if the server does not have enough space.
+    fn upload(&self, bodies: &[Bytes]) -> Result<()>;
+
+    /// Tells the server that this device hosts the chunks of up to
+    /// [`MAX_HOSTED_FILES`](crate::MAX_HOSTED_FILES) files. The server then accepts those files without their
+    /// chunks, although it still requires their manifest pages.
+    ///
+    /// # Errors
+    /// `Denied` if the device does not have write access.
+    fn register_hosted(&self, _files: &[HostedFile], _keep: KeepHosted) -> Result<()> {
+        Err(Error::unsupported("the server does not support device-hosted content"))
+    }
+
+    /// Serves the server's requests for device-hosted chunks until the connection closes.
+    ///
+    /// The first callback appends the requested chunk to the message buffer, or appends nothing if the chunk
+    /// is no longer on this device. No chunks are sent while the second callback returns a pause.
+    ///
+    /// # Errors
+    /// `Denied` if the device does not have write access.
+    fn serve_hosted(
+        &self,
+        _find: &mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>),
+        _pause: &dyn Fn() -> Option<SendingPause>,
+    ) -> Result<()> {
+        Err(Error::unsupported("the server does not request files from devices"))
+    }
+
+    /// Requests that the server apply up to [`MAX_PUSH_ENTRIES`](crate::MAX_PUSH_ENTRIES) entries in order.
+    /// The server stops at the first entry that it rejects.
+    ///
+    /// # Errors
+    /// `Denied` if the device does not have write access. After one of the errors that any call can return,
+    /// the number of applied entries is unknown.
+    fn push(&self, entries: &[OutboxEntry]) -> Result<PushOutcome>;
+
+    /// Like [`Origin::push`], but the entries may refer to device-hosted content whose chunks the server does
+    /// not have. (With a plain push, the device relies on the server to store everything.) New content may
+    /// also share device-hosted chunks with the file that it replaces, and with up to
+    /// [`MAX_SOURCES`](crate::MAX_SOURCES) other files.
+    ///
+    /// # Errors
+    /// Same as [`Origin::push`].
+    fn push_hosted(&self, entries: &[OutboxEntry], _sources: &[NodeId]) -> Result<PushOutcome> {
+        // An origin that does not implement `register_hosted` requires all chunks.
+        self.push(entries)
+    }
+
+    /// Reserves 2^40 node ids for nodes created on this device, and returns the number of their range. The
+    /// ids start at that number shifted left by 40 bits.
+    ///
+    /// # Errors
+    /// `Denied` if the device does not have write access.
+    fn reserve_id_range(&self) -> Result<u32>;
+
+    /// Aborts all calls in progress and makes all later calls fail.
+    fn shut_down(&self);
+
+    /// Waits up to `timeout` for changes after the cursor `after`, or for the version of the device's rules
+    /// to differ from `rules_version`. The result says which of these happened.
+    fn wait(&self, after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome>;
+
+    /// Fetches the rules of `device`, or of this device if `device` is `None`.
+    ///
+    /// # Errors
+    /// `NotFound` if the device does not exist or belongs to another user.
+    fn rules(&self, device: Option<&str>) -> Result<RulesRecord>;
+
+    /// Replaces the rules, provided that their current version is `expected_version`, and returns the new
+    /// record.
+    ///
+    /// # Errors
+    /// `NotFound` as for [`Origin::rules`], `Conflict` if the version has changed, and `Invalid` if `text` is
+    /// not a valid list of rules.
+    fn set_rules(&self, device: Option<&str>, expected_version: u64, text: &str) -> Result<RulesRecord>;
+}
