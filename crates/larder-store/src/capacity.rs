@@ -1,11 +1,11 @@
 //! Limits the size of a device's chunk cache, with backpressure for fetches.
 //!
-//! [`CapacityStore`] decorates a [`LogStore`]. It records which chunks are used, and makes fetches wait while
-//! the log is too long. [`Capacity`] connects it to the evictor, which asks [`Capacity::next`] what to do and
-//! deletes chunks that the server has too. The limit applies to the whole log. The log may exceed it by an
-//! eighth during an eviction, and by the chunks that must not be evicted.
+//! [`CapacityStore`] wraps a [`LogStore`]. It tracks chunk use and blocks fetches while the log is too large.
+//! [`Capacity`] connects it to the evictor, which polls [`Capacity::next_request`] for work and deletes
+//! chunks that the server also has. The limit applies to the whole log. The log may exceed it by one eighth
+//! during an eviction, plus the size of any chunks that cannot be evicted.
 
-use crate::chunks::{ChunkStore, Lease, Put};
+use crate::chunks::{ChunkStore, Lease, PutOutcome};
 use crate::log::{EvictionTarget, LogStore};
 use crate::lru_clock::LruClock;
 use bytes::Bytes;
@@ -14,68 +14,69 @@ use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An eviction frees the limit divided by this. Meanwhile fetches may exceed the limit by the same amount.
-const SHARE: u64 = 8;
+/// An eviction shrinks the log to `limit / EVICTION_DIVISOR` bytes below the limit. While it runs, fetches
+/// may exceed the limit by the same amount.
+const EVICTION_DIVISOR: u64 = 8;
 /// The maximum time that a fetched chunk waits for space. After that it is stored anyway.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+const MAX_FETCH_WAIT: Duration = Duration::from_secs(2);
 /// The maximum time that a local write waits for an eviction on a full disk.
-const OWN_WAIT_MAX: Duration = Duration::from_secs(20);
-/// The most local writes that wait that long at the same time. Further ones wait for [`WAIT_MAX`], because a
-/// mount has only eight threads that take requests, and some writes are carried out by them.
-const OWN_WAITERS_MAX: usize = 4;
+const MAX_LOCAL_WAIT: Duration = Duration::from_secs(20);
+/// The maximum number of local writes that may wait for `MAX_LOCAL_WAIT` at once. Additional writes wait only
+/// for [`MAX_FETCH_WAIT`], because a mount has just eight request threads, and some writes run on them.
+const MAX_LOCAL_WAITERS: usize = 4;
 
 /// The reason why the evictor has to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionReason {
     /// The log exceeds its limit.
-    Over,
+    OverLimit,
     /// The disk is full.
     DiskFull {
         /// Bytes of chunks that a writer wants to store.
         wanted_bytes: u64,
     },
-    /// No request came within the pause; the evictor may check whether anything can be evicted by now.
+    /// No request arrived before the timeout. The evictor may check whether anything has become evictable.
     Idle,
 }
 
 /// The capacity of a chunk cache, and the signals between its writers and the evictor.
 pub struct Capacity {
     limit_bytes: u64,
-    recent: LruClock,
+    lru: LruClock,
     state: Mutex<CapacityState>,
     changed: Condvar,
 }
 
 struct CapacityState {
-    call: Option<EvictionReason>,
-    /// Log length above which writers call the evictor, in bytes.
-    calls_above: u64,
-    /// Log length above which fetches wait, in bytes.
-    waits_above: u64,
-    /// Number of times that the evictor began to work.
-    begun: u64,
-    /// The value of `begun` when an eviction last finished, successful or not.
-    finished: u64,
-    /// Local writes that wait for [`OWN_WAIT_MAX`].
-    own_waiters: usize,
-    ended: bool,
+    reason: Option<EvictionReason>,
+    /// The log size in bytes above which writers wake the evictor.
+    wake_threshold: u64,
+    /// The log size in bytes above which fetches block.
+    block_threshold: u64,
+    /// The number of evictions started.
+    evictions_started: u64,
+    /// The value of `evictions_started` when an eviction last finished, successful or not.
+    last_finished_eviction: u64,
+    /// The number of local writes that are currently waiting for up to [`MAX_LOCAL_WAIT`].
+    local_waiters: usize,
+    is_shut_down: bool,
 }
 
 impl Capacity {
     /// Creates the capacity for a log of `limit_bytes`.
     pub fn new(limit_bytes: u64) -> Self {
-        let waits_above = limit_bytes.saturating_add(limit_bytes / SHARE);
+        let block_threshold = limit_bytes.saturating_add(limit_bytes / EVICTION_DIVISOR);
         let state = CapacityState {
-            call: None,
-            calls_above: limit_bytes,
-            waits_above,
-            begun: 0,
-            finished: 0,
-            own_waiters: 0,
-            ended: false,
+            reason: None,
+            wake_threshold: limit_bytes,
+            block_threshold,
+            evictions_started: 0,
+            last_finished_eviction: 0,
+            local_waiters: 0,
+            is_shut_down: false,
         };
         let state = Mutex::new(state);
-        Self { limit_bytes, recent: LruClock::default(), state, changed: Condvar::new() }
+        Self { limit_bytes, lru: LruClock::default(), state, changed: Condvar::new() }
     }
 
     /// Returns the limit in bytes.
@@ -83,67 +84,74 @@ impl Capacity {
         self.limit_bytes
     }
 
-    /// Returns what an eviction should reach for a log of `log_bytes`.
-    pub fn target(&self, call: EvictionReason, log_bytes: u64) -> EvictionTarget {
-        let usual_bytes = self.limit_bytes - self.limit_bytes / SHARE;
-        match call {
+    /// Returns the eviction target for a log of `log_bytes`.
+    pub fn target(&self, reason: EvictionReason, log_bytes: u64) -> EvictionTarget {
+        let target_bytes = self.limit_bytes - self.limit_bytes / EVICTION_DIVISOR;
+        match reason {
             EvictionReason::DiskFull { wanted_bytes } => EvictionTarget {
-                log_bytes: usual_bytes.min(log_bytes - log_bytes / SHARE),
+                log_bytes: target_bytes.min(log_bytes - log_bytes / EVICTION_DIVISOR),
                 available_bytes: wanted_bytes,
             },
-            EvictionReason::Over | EvictionReason::Idle => {
-                EvictionTarget { log_bytes: usual_bytes, available_bytes: 0 }
+            EvictionReason::OverLimit | EvictionReason::Idle => {
+                EvictionTarget { log_bytes: target_bytes, available_bytes: 0 }
             }
         }
     }
 
     /// Returns the LRU order of the chunks.
-    pub fn recent(&self) -> &LruClock {
-        &self.recent
+    pub fn lru(&self) -> &LruClock {
+        &self.lru
     }
 
-    /// Waits up to `pause` for a call from a writer. Returns [`EvictionReason::Idle`] if none came, and
-    /// `None` after [`Capacity::end`].
-    pub fn next(&self, pause: Duration) -> Option<EvictionReason> {
+    /// Waits up to `timeout` for an eviction request from a writer. Returns [`EvictionReason::Idle`] on
+    /// timeout, and `None` after [`Capacity::shut_down`].
+    pub fn next_request(&self, timeout: Duration) -> Option<EvictionReason> {
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, |state| state.call.is_none() && !state.ended, pause);
-        let call = state.call.take().unwrap_or(EvictionReason::Idle);
-        state.begun += 1;
-        (!state.ended).then_some(call)
+        self.changed.wait_while_for(
+            &mut state,
+            |state| state.reason.is_none() && !state.is_shut_down,
+            timeout,
+        );
+        let reason = state.reason.take().unwrap_or(EvictionReason::Idle);
+        state.evictions_started += 1;
+        (!state.is_shut_down).then_some(reason)
     }
 
     /// Reports a finished eviction and wakes the waiting writers.
     ///
-    /// `left_bytes` is the length of the log after the eviction, without concurrent writes. Bytes above the
-    /// limit could not be evicted, and raise the thresholds. `None` means that the eviction failed: then
-    /// fetches stop waiting. Both end when a fetch finds the log within its limit.
-    pub fn made(&self, left_bytes: Option<u64>) {
+    /// `remaining_bytes` is the log size after the eviction, excluding concurrent writes. Any excess over the
+    /// limit could not be evicted, so the thresholds are raised accordingly. `None` means that the eviction
+    /// failed, in which case fetches stop blocking. The thresholds are reset once a fetch finds the log
+    /// within its limit.
+    pub fn finish_eviction(&self, remaining_bytes: Option<u64>) {
         let mut state = self.state.lock();
-        self.set_thresholds(&mut state, left_bytes.unwrap_or(u64::MAX).max(self.limit_bytes));
-        state.finished = state.begun;
+        self.set_thresholds(&mut state, remaining_bytes.unwrap_or(u64::MAX).max(self.limit_bytes));
+        state.last_finished_eviction = state.evictions_started;
         self.changed.notify_all();
     }
 
-    /// Sets the thresholds for a log that an eviction can shrink to `floor` bytes, at least the limit.
+    /// Sets the thresholds for a log that eviction can shrink no further than `floor` bytes. `floor` is at
+    /// least the limit.
     fn set_thresholds(&self, state: &mut CapacityState, floor: u64) {
-        let more = self.limit_bytes / SHARE;
-        // If the log stays above its limit, not every new chunk should trigger another full scan.
-        state.calls_above = if floor > self.limit_bytes { floor.saturating_add(more / 2) } else { floor };
-        state.waits_above = floor.saturating_add(more);
+        let slack = self.limit_bytes / EVICTION_DIVISOR;
+        // If eviction cannot bring the log within its limit, leave some slack, so that each new chunk does
+        // not trigger another full scan.
+        state.wake_threshold = if floor > self.limit_bytes { floor.saturating_add(slack / 2) } else { floor };
+        state.block_threshold = floor.saturating_add(slack);
     }
 
-    /// Returns true after [`Capacity::end`].
-    pub fn has_ended(&self) -> bool {
-        self.state.lock().ended
+    /// Returns true after [`Capacity::shut_down`].
+    pub fn is_shut_down(&self) -> bool {
+        self.state.lock().is_shut_down
     }
 
-    /// Ends eviction. Writers no longer wait.
-    pub fn end(&self) {
-        self.state.lock().ended = true;
+    /// Shuts down eviction. Writers no longer block.
+    pub fn shut_down(&self) {
+        self.state.lock().is_shut_down = true;
         self.changed.notify_all();
     }
 
-    /// Calls the evictor if the log exceeds its limit. Waits while the log exceeds the limit by too much.
+    /// Wakes the evictor if the log exceeds its limit, and blocks while the log is far above the limit.
     fn wait_for_capacity(&self, log_bytes: impl Fn() -> Result<u64>) -> Result<()> {
         let bytes = log_bytes()?;
         let mut state = self.state.lock();
@@ -151,47 +159,49 @@ impl Capacity {
             // Garbage collection may have deleted chunks that the last eviction could not.
             self.set_thresholds(&mut state, self.limit_bytes);
         }
-        if bytes <= state.calls_above || state.ended {
+        if bytes <= state.wake_threshold || state.is_shut_down {
             return Ok(());
         }
-        state.call.get_or_insert(EvictionReason::Over);
+        state.reason.get_or_insert(EvictionReason::OverLimit);
         self.changed.notify_all();
-        let is_short = |state: &mut CapacityState| {
-            !state.ended && log_bytes().is_ok_and(|bytes| bytes > state.waits_above)
+        let must_wait = |state: &mut CapacityState| {
+            !state.is_shut_down && log_bytes().is_ok_and(|bytes| bytes > state.block_threshold)
         };
-        self.changed.wait_while_for(&mut state, is_short, WAIT_MAX);
+        self.changed.wait_while_for(&mut state, must_wait, MAX_FETCH_WAIT);
         Ok(())
     }
 
-    /// Calls the evictor because `wanted_bytes` of chunks do not fit on the disk. Returns the number of the
-    /// eviction that has to finish before the caller tries again.
+    /// Wakes the evictor because `wanted_bytes` of chunks do not fit on the disk. Returns the number of the
+    /// eviction to wait for before retrying.
     fn request_space(&self, wanted_bytes: u64) -> u64 {
         let mut state = self.state.lock();
-        let others_bytes = match state.call {
+        let already_wanted = match state.reason {
             Some(EvictionReason::DiskFull { wanted_bytes }) => wanted_bytes,
             _ => 0,
         };
-        state.call = Some(EvictionReason::DiskFull { wanted_bytes: wanted_bytes.max(others_bytes) });
+        state.reason = Some(EvictionReason::DiskFull { wanted_bytes: wanted_bytes.max(already_wanted) });
         self.changed.notify_all();
-        // One that runs already may have to leave chunks that were sent since it began.
-        state.begun + 1
+        // The caller must wait for the next eviction. An eviction that is already running may miss chunks
+        // that were uploaded to the server, and so became evictable, after it started.
+        state.evictions_started + 1
     }
 
     /// Returns true while a local write waits for an eviction.
     fn has_waiting_writer(&self) -> bool {
-        self.state.lock().own_waiters > 0
+        self.state.lock().local_waiters > 0
     }
 
-    /// Waits until eviction `number` has finished, at most for `wait_max`. Returns true if it has.
-    fn wait_for_eviction(&self, number: u64, wait_max: Duration) -> bool {
+    /// Waits up to `max_wait` for eviction `number` to finish. Returns true if it did.
+    fn wait_for_eviction(&self, number: u64, max_wait: Duration) -> bool {
         let mut state = self.state.lock();
-        let is_long = wait_max > WAIT_MAX && state.own_waiters < OWN_WAITERS_MAX;
-        let wait = if is_long { wait_max } else { wait_max.min(WAIT_MAX) };
-        state.own_waiters += usize::from(is_long);
-        let is_pending = |state: &mut CapacityState| state.finished < number && !state.ended;
+        let may_wait_long = max_wait > MAX_FETCH_WAIT && state.local_waiters < MAX_LOCAL_WAITERS;
+        let wait = if may_wait_long { max_wait } else { max_wait.min(MAX_FETCH_WAIT) };
+        state.local_waiters += usize::from(may_wait_long);
+        let is_pending =
+            |state: &mut CapacityState| state.last_finished_eviction < number && !state.is_shut_down;
         self.changed.wait_while_for(&mut state, is_pending, wait);
-        state.own_waiters -= usize::from(is_long);
-        state.finished >= number
+        state.local_waiters -= usize::from(may_wait_long);
+        state.last_finished_eviction >= number
     }
 }
 
@@ -203,31 +213,31 @@ pub struct CapacityStore {
 }
 
 impl CapacityStore {
-    /// Returns the store for readers and for local writes. These exist nowhere else yet, so they do not wait
-    /// for space.
-    pub fn own(store: Arc<LogStore>, capacity: Arc<Capacity>) -> Self {
+    /// Returns the store for reads and local writes. Locally written chunks exist nowhere else yet, so they
+    /// are not subject to backpressure.
+    pub fn for_local_writes(store: Arc<LogStore>, capacity: Arc<Capacity>) -> Self {
         Self { store, capacity, waits_for_capacity: false }
     }
 
     /// Returns the store for chunks that are fetched from the server.
-    pub fn fetched(store: Arc<LogStore>, capacity: Arc<Capacity>) -> Self {
+    pub fn for_fetches(store: Arc<LogStore>, capacity: Arc<Capacity>) -> Self {
         Self { store, capacity, waits_for_capacity: true }
     }
 
-    /// Runs `store`, which needs space for `len` bytes. If the disk is full, has chunks evicted and runs it
-    /// once more.
-    fn with_eviction<T>(&self, len: u64, store: impl Fn() -> Result<T>) -> Result<T> {
-        let stored = store();
-        let is_full = stored.as_ref().is_err_and(|error| error.kind().is_full());
+    /// Runs `write`, which needs `len` bytes of space. If the disk is full, triggers an eviction and retries
+    /// once.
+    fn with_eviction<T>(&self, len: u64, write: impl Fn() -> Result<T>) -> Result<T> {
+        let result = write();
+        let is_full = result.as_ref().is_err_and(|error| error.kind().is_full());
         if !is_full || !self.could_fit(len)? {
-            return stored;
+            return result;
         }
-        let wait_max = if self.waits_for_capacity { WAIT_MAX } else { OWN_WAIT_MAX };
+        let max_wait = if self.waits_for_capacity { MAX_FETCH_WAIT } else { MAX_LOCAL_WAIT };
         let eviction = self.capacity.request_space(len);
-        if self.capacity.wait_for_eviction(eviction, wait_max) { store() } else { stored }
+        if self.capacity.wait_for_eviction(eviction, max_wait) { write() } else { result }
     }
 
-    /// Returns true if `len` bytes would fit without the log.
+    /// Returns true if `len` bytes would fit on the disk with the whole log evicted.
     fn could_fit(&self, len: u64) -> Result<bool> {
         let available_bytes = self.store.available_bytes()?.unwrap_or(u64::MAX);
         Ok(available_bytes.saturating_add(self.store.log_bytes()?) >= len)
@@ -236,12 +246,12 @@ impl CapacityStore {
 
 impl ChunkStore for CapacityStore {
     fn get(&self, id: &ChunkId) -> Result<Bytes> {
-        self.capacity.recent.used(id);
+        self.capacity.lru.touch(id);
         self.store.get(id)
     }
 
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {
-        self.capacity.recent.used(id);
+        self.capacity.lru.touch(id);
         self.store.try_get(id)
     }
 
@@ -249,8 +259,8 @@ impl ChunkStore for CapacityStore {
         self.store.prefetch(ids);
     }
 
-    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
-        self.capacity.recent.used(id);
+    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
+        self.capacity.lru.touch(id);
         if self.waits_for_capacity {
             self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
         }
@@ -258,7 +268,7 @@ impl ChunkStore for CapacityStore {
     }
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
-        chunks.iter().for_each(|(id, _)| self.capacity.recent.used(id));
+        chunks.iter().for_each(|(id, _)| self.capacity.lru.touch(id));
         if self.waits_for_capacity {
             self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
         }
@@ -269,7 +279,7 @@ impl ChunkStore for CapacityStore {
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
         // A fetch skips chunks that are already stored and relies on them, so they count as used from now on.
         if self.waits_for_capacity {
-            ids.iter().for_each(|id| self.capacity.recent.used(id));
+            ids.iter().for_each(|id| self.capacity.lru.touch(id));
         }
         self.store.missing(ids)
     }
@@ -309,38 +319,42 @@ mod tests {
 
     #[test]
     fn limit_applies_again_once_the_log_is_within_it() {
-        // After a failed eviction, and after one that had to leave twice the limit.
-        for left_bytes in [None, Some(1600)] {
+        // Covers two cases: a failed eviction, and an eviction that could only shrink the log to twice the
+        // limit.
+        for remaining_bytes in [None, Some(1600)] {
             let capacity = Capacity::new(800);
             let fetch = |log_bytes| {
                 capacity.wait_for_capacity(|| Ok(log_bytes)).expect("the length is known");
-                capacity.next(Duration::ZERO)
+                capacity.next_request(Duration::ZERO)
             };
-            capacity.made(left_bytes);
-            assert_eq!(fetch(1600), Some(EvictionReason::Idle), "no call while nothing can be evicted");
+            capacity.finish_eviction(remaining_bytes);
+            assert_eq!(fetch(1600), Some(EvictionReason::Idle), "no request while nothing can be evicted");
             assert_eq!(fetch(800), Some(EvictionReason::Idle));
-            assert_eq!(fetch(801), Some(EvictionReason::Over));
-            assert_eq!(capacity.state.lock().waits_above, 900);
+            assert_eq!(fetch(801), Some(EvictionReason::OverLimit));
+            assert_eq!(capacity.state.lock().block_threshold, 900);
         }
     }
 
     #[test]
-    fn a_writer_waits_for_an_eviction_that_began_after_its_call() {
+    fn writer_waits_for_an_eviction_started_after_its_request() {
         let capacity = Capacity::new(800);
         capacity.wait_for_capacity(|| Ok(801)).expect("the length is known");
-        assert_eq!(capacity.next(Duration::ZERO), Some(EvictionReason::Over));
+        assert_eq!(capacity.next_request(Duration::ZERO), Some(EvictionReason::OverLimit));
         let eviction = capacity.request_space(10);
         assert_eq!(capacity.request_space(5), eviction, "writers share an eviction");
-        capacity.made(Some(801));
+        capacity.finish_eviction(Some(801));
         assert!(!capacity.wait_for_eviction(eviction, Duration::ZERO), "only the earlier one has finished");
-        assert_eq!(capacity.next(Duration::ZERO), Some(EvictionReason::DiskFull { wanted_bytes: 10 }));
+        assert_eq!(
+            capacity.next_request(Duration::ZERO),
+            Some(EvictionReason::DiskFull { wanted_bytes: 10 })
+        );
         assert!(!capacity.wait_for_eviction(eviction, Duration::ZERO));
-        capacity.made(Some(700));
+        capacity.finish_eviction(Some(700));
         assert!(capacity.wait_for_eviction(eviction, Duration::ZERO));
     }
 
     #[test]
-    fn others_see_that_a_local_write_waits() {
+    fn reports_waiting_local_writers() {
         let capacity = Capacity::new(800);
         let eviction = capacity.request_space(10);
         assert!(!capacity.has_waiting_writer());
@@ -349,8 +363,8 @@ mod tests {
             while !capacity.has_waiting_writer() {
                 std::thread::yield_now();
             }
-            assert!(capacity.next(Duration::ZERO).is_some());
-            capacity.made(Some(700));
+            assert!(capacity.next_request(Duration::ZERO).is_some());
+            capacity.finish_eviction(Some(700));
             assert!(writer.join().expect("no panic"));
         });
         assert!(!capacity.has_waiting_writer());

@@ -1,7 +1,7 @@
 //! The chunk store interface, and the leases that protect new chunks from garbage collection.
 //!
-//! A chunk to which neither a catalog nor a lease refers may be deleted at any time. So a writer keeps its
-//! lease until the commit is made.
+//! A chunk that is not referenced by a catalog or a lease may be deleted at any time, so a writer must hold
+//! its lease until it has committed.
 
 use crate::leased_chunks::LeasedChunks;
 use crate::space_shortage::SpaceShortage;
@@ -11,23 +11,23 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most chunks of one call of [`ChunkStore::possess`].
-pub const POSSESSED_MAX: usize = 1024;
+/// The maximum number of chunks per call to [`ChunkStore::possess`].
+pub const MAX_POSSESS_CHUNKS: usize = 1024;
 
 /// The result of [`ChunkStore::put`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Put {
+pub enum PutOutcome {
     /// The chunk was stored.
     New {
         /// Bytes by which the store grew, after compression and with the record header.
         stored_bytes: u64,
     },
     /// The store already had the chunk and wrote nothing.
-    Known,
+    Duplicate,
 }
 
-/// Called when [`ChunkStore::fetch`] has ended, on any thread. It must not block.
-pub type Fetched = Box<dyn FnOnce(Result<()>) + Send>;
+/// The completion callback of [`ChunkStore::fetch`]. It may run on any thread and must not block.
+pub type FetchCallback = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// A store of immutable chunks, addressed by the hash of their content. Every returned body has been
 /// verified.
@@ -40,41 +40,41 @@ pub type Fetched = Box<dyn FnOnce(Result<()>) + Send>;
 /// ```rust
 /// use larder_core::ChunkId;
 /// use larder_store::memory::MemoryChunks;
-/// use larder_store::{ChunkStore, Put};
+/// use larder_store::{ChunkStore, PutOutcome};
 ///
 /// let store = MemoryChunks::default();
 /// let lease = store.lease(); // keep it until a commit refers to the chunk
 /// let body: &[u8] = b"hello";
 /// let id = ChunkId::from_body(body);
-/// assert_eq!(store.put(&lease, &id, body)?, Put::New { stored_bytes: 5 });
-/// assert_eq!(store.put(&lease, &id, body)?, Put::Known);
+/// assert_eq!(store.put(&lease, &id, body)?, PutOutcome::New { stored_bytes: 5 });
+/// assert_eq!(store.put(&lease, &id, body)?, PutOutcome::Duplicate);
 /// assert_eq!(store.get(&id)?, body);
 /// # Ok::<(), larder_core::Error>(())
 /// ```
 pub trait ChunkStore: Send + Sync {
-    /// Returns the plain bytes of chunk `id`.
+    /// Returns the uncompressed bytes of chunk `id`.
     ///
     /// # Errors
     /// `NotFound` if the store does not have the chunk; `Corrupt` if the stored bytes do not match the id.
     fn get(&self, id: &ChunkId) -> Result<Bytes>;
 
-    /// Returns the plain bytes of chunk `id` if that takes only microseconds and cannot block. `None` means
-    /// that [`ChunkStore::get`] is needed; it does not mean that the chunk is missing.
+    /// Returns the uncompressed bytes of chunk `id` if that takes only microseconds and cannot block. `None`
+    /// means that [`ChunkStore::get`] is needed; it does not mean that the chunk is missing.
     fn try_get(&self, id: &ChunkId) -> Option<Bytes>;
 
     /// Prefetch hint: the caller will soon read `ids` in this order. Does not wait for any body.
     fn prefetch(&self, ids: &[ChunkId]);
 
-    /// Returns true if only a copy in an object store may have some chunks. [`ChunkStore::get`] then waits
-    /// for the network. This takes well below a microsecond.
-    fn has_evicted(&self) -> bool {
+    /// Returns true if some chunks may have been offloaded to the backup, in which case [`ChunkStore::get`]
+    /// can block on the network. This call takes well under a microsecond.
+    fn has_offloaded(&self) -> bool {
         false
     }
 
-    /// Fetches the chunks in `ids` that are evicted, and then calls `then`, so that the caller's thread need
-    /// not wait. Gives `then` back if there are none.
-    fn fetch(&self, _ids: &[ChunkId], then: Fetched) -> Option<Fetched> {
-        Some(then)
+    /// Fetches the offloaded chunks among `ids` in the background, then calls `on_done`. If none are
+    /// offloaded, returns `on_done` without calling it.
+    fn fetch(&self, _ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
+        Some(on_done)
     }
 
     /// Stores `body`, whose hash is `id`. The chunk is not garbage collected before `lease` is dropped. If
@@ -86,19 +86,18 @@ pub trait ChunkStore: Send + Sync {
     /// # Errors
     /// `Invalid` if the body is too long for the store, `NoSpace` if the disk is full. After an error nothing
     /// has changed.
-    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put>;
+    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome>;
 
-    /// Does the same for several chunks, which should take a few MiB at most. On a disk, that takes less time
-    /// than one after the other.
+    /// Stores several chunks, which should total no more than a few MiB. On disk, this is faster than storing
+    /// them one by one.
     ///
     /// # Errors
-    /// Same as [`ChunkStore::put`] for one of them. Others may have been stored.
+    /// Same as [`ChunkStore::put`], except that some chunks may already have been stored.
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
         chunks.iter().try_for_each(|(id, body)| self.put(lease, id, body).map(drop))
     }
 
-    /// Does the same as [`ChunkStore::put`] for a chunk that could not be read: `body` also replaces a
-    /// damaged one.
+    /// Like [`ChunkStore::put`], but also replaces a damaged copy of the chunk. Use it after a failed read.
     ///
     /// # Errors
     /// Same as [`ChunkStore::put`].
@@ -109,12 +108,12 @@ pub trait ChunkStore: Send + Sync {
     /// Returns the ids that the store does not have, in the order of `ids`.
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>>;
 
-    /// Returns the plain length in bytes of each chunk in `ids`, or `None` for a chunk that the store does
-    /// not have.
+    /// Returns the uncompressed length in bytes of each chunk in `ids`, or `None` for chunks that are
+    /// missing.
     fn lengths(&self, ids: &[ChunkId]) -> Result<Vec<Option<u64>>>;
 
-    /// Checks that the index works and leads to the chunks. After it failed, and until it is rebuilt, intact
-    /// chunks may look missing or damaged. The same holds after the data directory was moved.
+    /// Checks that the index is usable for finding chunks. Intact chunks can appear missing or damaged
+    /// between an index failure and its rebuild, or after the data directory has been moved.
     ///
     /// # Errors
     /// `Unavailable` in both cases.
@@ -122,15 +121,15 @@ pub trait ChunkStore: Send + Sync {
         Ok(())
     }
 
-    /// Waits until all chunks that were put before this call are durable.
+    /// Waits until all chunks put before this call are durable.
     ///
     /// # Errors
-    /// Returns errors of fdatasync(2). After one, the store refuses writes until it is opened again.
+    /// Any error from fdatasync(2). After such an error, the store rejects writes until it is reopened.
     fn sync(&self) -> Result<()>;
 
-    /// Waits until a commit of the catalog on the same store is durable, and everything before it. `position`
-    /// is [`Committed::position`](crate::Committed::position). Later commits may need another sync, for which
-    /// this does not wait.
+    /// Waits until a commit of the catalog on the same store, and everything before it, is durable.
+    /// `position` is the commit's [`Committed::position`](crate::Committed::position). Does not wait for
+    /// later commits.
     ///
     /// # Errors
     /// Same as [`ChunkStore::sync`].
@@ -146,35 +145,39 @@ pub trait ChunkStore: Send + Sync {
         Ok(None)
     }
 
-    /// Checks that `len` more bytes of chunks fit, by [`ChunkStore::available_bytes`]. As
-    /// [`ChunkStore::put`], it may wait for garbage collection.
+    /// Checks that `len` more bytes of chunks fit, according to [`ChunkStore::available_bytes`]. Like
+    /// [`ChunkStore::put`], this may wait for garbage collection.
     ///
     /// # Errors
-    /// `NoSpace`; errors of statvfs(2).
+    /// `NoSpace` if they do not fit; any error from statvfs(2).
     fn check_space(&self, len: u64) -> Result<()> {
-        self.available_bytes()?.map_or(Ok(()), |free| must_fit(len, free))
+        self.available_bytes()?.map_or(Ok(()), |free| check_fits(len, free))
     }
 
-    /// Records that commits may refer to these chunks, which another project has, so that its contents can be
-    /// copied. A lease must protect the chunks until they were. Does nothing in a store without projects.
+    /// Records that this project's commits may reference chunks that belong to another project, so that
+    /// content can be copied between them. A lease must protect the chunks until the copy is committed. Does
+    /// nothing in a store without projects.
     ///
     /// # Errors
-    /// `Invalid` for more than [`POSSESSED_MAX`] chunks; `NoSpace` and other errors of the index.
+    /// `Invalid` for more than [`MAX_POSSESS_CHUNKS`] chunks; `NoSpace` and other index errors.
     fn possess(&self, _ids: &[ChunkId]) -> Result<()> {
         Ok(())
     }
 
-    /// Returns true while a local write waits until chunks are evicted from a full disk. Others may then have
-    /// to wait, too. This takes well below a microsecond.
+    /// Returns true while a local write is waiting for eviction to free space on a full disk. Other writes
+    /// may then block too. This call takes well under a microsecond.
     fn has_waiting_writer(&self) -> bool {
         false
     }
 }
 
 /// Returns `NoSpace` if fewer than `len` bytes are free.
-pub(crate) fn must_fit(len: u64, free: u64) -> Result<()> {
+pub(crate) fn check_fits(len: u64, free: u64) -> Result<()> {
     if free < len {
-        return Err(Error::new(ErrorKind::NoSpace, format!("{len} bytes do not fit: only {free} are free")));
+        return Err(Error::new(
+            ErrorKind::NoSpace,
+            format!("not enough space for {len} bytes: only {free} are free"),
+        ));
     }
     Ok(())
 }
@@ -185,7 +188,7 @@ pub struct Leases(Arc<LeasesInner>);
 
 #[derive(Default)]
 struct LeasesInner {
-    next: AtomicU64,
+    next_number: AtomicU64,
     chunks: Mutex<LeasedChunks>,
     shortage: SpaceShortage,
 }
@@ -193,8 +196,8 @@ struct LeasesInner {
 impl Leases {
     /// Starts a lease.
     pub fn start(&self) -> Lease {
-        let number = self.0.next.fetch_add(1, Ordering::Relaxed);
-        Lease { number, leases: self.clone(), bytes: AtomicU64::new(0), is_part: false }
+        let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
+        Lease { number, leases: self.clone(), bytes: AtomicU64::new(0), is_upload_part: false }
     }
 
     /// Returns the shortage signal, which requests garbage collection when writers run out of space.
@@ -213,9 +216,9 @@ impl Leases {
         self.0.chunks.lock().end_sweep();
     }
 
-    /// Returns true if a lease protects `id`, or protected it at any time since the sweep began. This may be
-    /// true for a few other chunks, too.
-    pub fn holds(&self, id: &ChunkId) -> bool {
+    /// Returns true if a lease protects `id`, or has protected it at any time since the sweep began. Rare
+    /// false positives are possible.
+    pub fn protects(&self, id: &ChunkId) -> bool {
         self.0.chunks.lock().contains(id.prefix())
     }
 }
@@ -225,40 +228,40 @@ impl Leases {
 pub struct Lease {
     number: u64,
     leases: Leases,
-    /// The bytes of chunks that were put under it.
+    /// The total size of the chunks that were put under this lease.
     bytes: AtomicU64,
-    is_part: bool,
+    is_upload_part: bool,
 }
 
 impl Lease {
-    /// Marks the lease as that of one part of a longer upload. On a full disk, such a part does not wait for
-    /// garbage collection, which would delete the parts before it.
-    pub fn of_part(mut self) -> Self {
-        self.is_part = true;
+    /// Marks the lease as covering one part of a multipart upload. On a full disk, such a part does not wait
+    /// for garbage collection, which would delete the earlier parts.
+    pub fn for_upload_part(mut self) -> Self {
+        self.is_upload_part = true;
         self
     }
 
     /// Protects `id`. A store must call this before it looks up whether it has the chunk.
-    pub fn hold(&self, id: &ChunkId) {
+    pub fn protect(&self, id: &ChunkId) {
         self.leases.0.chunks.lock().add(self.number, id.prefix());
     }
 
-    /// Returns true if a chunk that does not fit on the disk waits for garbage collection.
+    /// Returns true if a put under this lease should wait for garbage collection when the disk is full.
     pub(crate) fn waits_for_space(&self) -> bool {
-        !self.is_part
+        !self.is_upload_part
     }
 
     /// Counts a chunk of `len` bytes that was put under the lease.
-    pub(crate) fn count(&self, len: u64) {
+    pub(crate) fn add_bytes(&self, len: u64) {
         self.bytes.fetch_add(len, Ordering::Relaxed);
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let had_chunks = self.leases.0.chunks.lock().end(self.number);
+        let had_chunks = self.leases.0.chunks.lock().release(self.number);
         if had_chunks {
-            self.leases.0.shortage.lease_ended(*self.bytes.get_mut());
+            self.leases.0.shortage.report_lease_released(*self.bytes.get_mut());
         }
     }
 }

@@ -1,48 +1,49 @@
-//! Limits the space for chunks of held contents that a server stores.
+//! A server's size-limited cache of chunks fetched from host devices.
 //!
-//! No file keeps such a chunk, so garbage collection would delete it. Leases protect the newest ones. Each
-//! collection first gives up the older half, and until then no more than [`LIMIT_BYTES`] are stored.
+//! No file keeps these chunks alive, so garbage collection would delete them. The cache protects the newest
+//! ones with leases. Each collection first releases the older half, and between collections at most
+//! [`LIMIT_BYTES`] are stored.
 
-use crate::chunks::{ChunkStore, Fetched, Lease, Put};
+use crate::chunks::{ChunkStore, FetchCallback, Lease, PutOutcome};
 use bytes::Bytes;
 use larder_core::{ChunkId, Result};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The most bytes of such chunks: about as many as a household reads in a day.
+/// The maximum cache size in bytes, roughly what a household reads in a day.
 const LIMIT_BYTES: u64 = 4 << 30;
-/// The number of groups in which chunks are given up.
+/// The number of groups that the cache is divided into for eviction.
 const GROUPS: u64 = 8;
 
-/// The fetched chunks of all projects that are protected, the oldest first.
+/// The leased chunks fetched for all projects, oldest first.
 #[derive(Default)]
-pub struct HeldCache(Mutex<VecDeque<Group>>);
+pub struct HostedCache(Mutex<VecDeque<Group>>);
 
-/// Chunks that are given up together.
+/// Chunks that share a lease and are released together.
 struct Group {
     lease: Lease,
     bytes: u64,
 }
 
-impl HeldCache {
+impl HostedCache {
     /// Returns true if more may be stored before the next garbage collection.
-    pub fn has_room(&self) -> bool {
+    pub fn has_space(&self) -> bool {
         self.0.lock().iter().map(|group| group.bytes).sum::<u64>() < LIMIT_BYTES
     }
 
-    /// Gives up the older half of the chunks. Call it before a garbage collection, which then deletes them.
+    /// Releases the older half of the chunks. Call this before garbage collection, which then deletes them.
     pub fn evict(&self) {
         let mut groups = self.0.lock();
         let count = groups.len().div_ceil(2);
         let old: Vec<Group> = groups.drain(..count).collect();
         drop(groups);
-        // Ends their leases.
+        // Dropping the groups releases their leases.
         drop(old);
     }
 
-    /// Returns `chunks` as a store that protects new chunks.
-    pub fn over(self: &Arc<Self>, chunks: Arc<dyn ChunkStore>) -> Arc<dyn ChunkStore> {
+    /// Wraps `chunks` in a store that adds every chunk it stores to this cache.
+    pub fn wrap(self: &Arc<Self>, chunks: Arc<dyn ChunkStore>) -> Arc<dyn ChunkStore> {
         Arc::new(CachedChunks { chunks, cache: self.clone() })
     }
 
@@ -52,16 +53,16 @@ impl HeldCache {
             groups.push_back(Group { lease: chunks.lease(), bytes: 0 });
         }
         if let Some(group) = groups.back_mut() {
-            group.lease.hold(id);
+            group.lease.protect(id);
             group.bytes += bytes;
         }
     }
 }
 
-/// The chunks of a project, with protection for those that are fetched.
+/// A project's chunk store, wrapped so that fetched chunks are leased by the cache.
 struct CachedChunks {
     chunks: Arc<dyn ChunkStore>,
-    cache: Arc<HeldCache>,
+    cache: Arc<HostedCache>,
 }
 
 impl ChunkStore for CachedChunks {
@@ -77,18 +78,18 @@ impl ChunkStore for CachedChunks {
         self.chunks.prefetch(ids);
     }
 
-    fn has_evicted(&self) -> bool {
-        self.chunks.has_evicted()
+    fn has_offloaded(&self) -> bool {
+        self.chunks.has_offloaded()
     }
 
-    fn fetch(&self, ids: &[ChunkId], then: Fetched) -> Option<Fetched> {
-        self.chunks.fetch(ids, then)
+    fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
+        self.chunks.fetch(ids, on_done)
     }
 
-    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
-        let put = self.chunks.put(lease, id, body)?;
+    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
+        let outcome = self.chunks.put(lease, id, body)?;
         self.cache.protect(&*self.chunks, id, body.len() as u64);
-        Ok(put)
+        Ok(outcome)
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
@@ -108,8 +109,9 @@ impl ChunkStore for CachedChunks {
     }
 
     fn lease(&self) -> Lease {
-        // On a full disk, the chunk is not stored, because its reader must not wait for garbage collection.
-        self.chunks.lease().of_part()
+        // A reader must not wait for garbage collection, so on a full disk the chunk is simply not stored.
+        // The lease for an upload part has that behavior.
+        self.chunks.lease().for_upload_part()
     }
 }
 
@@ -119,15 +121,15 @@ mod tests {
     use crate::memory::MemoryChunks;
 
     #[test]
-    fn a_collection_deletes_the_older_half_of_fetched_chunks() {
+    fn gc_deletes_the_older_half_of_fetched_chunks() {
         let store = Arc::new(MemoryChunks::default());
-        let cache = Arc::new(HeldCache::default());
-        let fetched = cache.over(store.clone());
+        let cache = Arc::new(HostedCache::default());
+        let fetched = cache.wrap(store.clone());
         let ids: Vec<ChunkId> = (0..4_u8)
             .map(|number| {
                 let id = ChunkId::from_body(&[number]);
                 fetched.put(&fetched.lease(), &id, &[number]).expect("the chunk is stored");
-                // Each chunk in a group of its own.
+                // Mark the group as full, so that each chunk gets a group of its own.
                 if let Some(group) = cache.0.lock().back_mut() {
                     group.bytes = LIMIT_BYTES / GROUPS;
                 }
@@ -135,20 +137,20 @@ mod tests {
             })
             .collect();
         store.sweep(|_| false);
-        assert_eq!(store.missing(&ids).expect("the index answers"), []);
+        assert_eq!(store.missing(&ids).expect("the index is readable"), []);
         cache.evict();
         store.sweep(|_| false);
-        assert_eq!(store.missing(&ids).expect("the index answers"), ids[..2]);
+        assert_eq!(store.missing(&ids).expect("the index lookup succeeds"), ids[..2]);
     }
 
     #[test]
-    fn nothing_more_is_stored_in_a_full_cache() {
-        let cache = HeldCache::default();
+    fn full_cache_has_no_space_until_evicted() {
+        let cache = HostedCache::default();
         let chunks = MemoryChunks::default();
-        assert!(cache.has_room());
+        assert!(cache.has_space());
         cache.protect(&chunks, &ChunkId::from_body(b"a"), LIMIT_BYTES);
-        assert!(!cache.has_room());
+        assert!(!cache.has_space());
         cache.evict();
-        assert!(cache.has_room());
+        assert!(cache.has_space());
     }
 }

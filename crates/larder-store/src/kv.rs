@@ -1,4 +1,5 @@
-//! The ordered key-value interface below the catalog. Its two backends are memory and the log with its index.
+//! The ordered key-value interface underneath the catalog. There are two backends: in-memory, and the log
+//! with its index.
 
 use crate::{CatalogChange, catalog::Cursor};
 use larder_core::{Error, ProjectNumber, Result};
@@ -16,8 +17,11 @@ pub struct WriteBatch {
 /// A key and its value.
 pub type KeyValue = (Vec<u8>, Vec<u8>);
 
-/// An ordered key-value index with atomic, logged writes. Calls may be concurrent; callers serialise those of
-/// [`Kv::apply`] that depend on the same keys.
+/// Receives a key and its value from [`Kv::visit`]. Returning an error stops the scan.
+pub type PairVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
+
+/// An ordered key-value index with atomic, logged writes. Calls may be concurrent, but callers must serialize
+/// [`Kv::apply`] calls that depend on the same keys.
 pub trait Kv: Send + Sync {
     /// Returns the value of `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
@@ -25,7 +29,26 @@ pub trait Kv: Send + Sync {
     /// Returns up to `limit` pairs in key order whose keys start with `prefix` and are greater than `after`.
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>>;
 
-    /// Does the same as [`Kv::scan`], but returns only the keys. The log has also those of damaged values.
+    /// Passes the pairs of a [`Kv::scan`] to `visitor`, which lets a backend avoid two allocations per pair.
+    /// The visitor may run while the index is locked, so it must be quick and must not use the index.
+    ///
+    /// # Errors
+    /// The first error that `visitor` returns; otherwise the same as a scan.
+    fn visit(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+        visitor: PairVisitor<'_>,
+    ) -> Result<()> {
+        for (key, value) in self.scan(prefix, after, limit)? {
+            visitor(&key, &value)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Kv::scan`], but returns only the keys. The log backend also returns keys whose values are
+    /// damaged.
     fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
         Ok(self.scan(prefix, after, limit)?.into_iter().map(|(key, _)| key).collect())
     }
@@ -38,23 +61,24 @@ pub trait Kv: Send + Sync {
     /// error nothing has changed.
     fn apply(&self, batch: WriteBatch) -> Result<u64>;
 
-    /// Returns the project whose feed gets the changes of [`Kv::apply`].
+    /// Returns the project whose feed receives the changes passed to [`Kv::apply`].
     fn project(&self) -> ProjectNumber {
         ProjectNumber::HOME
     }
 
-    /// Does the same as [`Kv::apply`], but the feed of `project` gets the changes. The keys stay as they are.
+    /// Like [`Kv::apply`], but appends the changes to the feed of `project`. The batch's keys are used as
+    /// given, whatever the project.
     ///
     /// # Errors
-    /// Those of [`Kv::apply`]; `Unsupported` if the index has only the feed of `home`.
+    /// Same as [`Kv::apply`]; `Unsupported` if the index has a feed only for `home`.
     fn apply_for(&self, project: ProjectNumber, batch: WriteBatch) -> Result<u64> {
-        must_be_home(project)?;
+        ensure_home(project)?;
         self.apply(batch)
     }
 
-    /// Waits until the batch at `position` and all batches before it survive a power cut.
+    /// Waits until the batch at `position` and all earlier batches are durable against power loss.
     ///
-    /// Callers must not hold the lock that serialises [`Kv::apply`], so that concurrent commits share one
+    /// Callers must not hold the lock that serializes [`Kv::apply`], so that concurrent commits can share one
     /// sync (group commit).
     fn wait_durable(&self, position: u64) -> Result<()>;
 
@@ -65,35 +89,35 @@ pub trait Kv: Send + Sync {
     /// `Conflict` if the feed no longer reaches back to `after`.
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)>;
 
-    /// Does the same as [`Kv::changes`] for the feed of `project`.
+    /// Like [`Kv::changes`], but reads the feed of `project`.
     ///
     /// # Errors
-    /// Those of [`Kv::changes`]; `Unsupported` if the index has only the feed of `home`.
-    fn changes_of(
+    /// Same as [`Kv::changes`]; `Unsupported` if the index has a feed only for `home`.
+    fn changes_for(
         &self,
         project: ProjectNumber,
         after: &Cursor,
         limit: usize,
     ) -> Result<(Vec<CatalogChange>, Cursor)> {
-        must_be_home(project)?;
+        ensure_home(project)?;
         self.changes(after, limit)
     }
 
     /// Returns the cursor after the newest feed entry.
-    fn now(&self) -> Cursor;
+    fn latest_cursor(&self) -> Cursor;
 
-    /// Checks that the index reflects every batch that was ever applied. One that is lost may have restored
-    /// what now seems deleted, so nothing may be deleted for good then.
+    /// Checks that the index reflects every batch ever applied. A lost batch may have restored something that
+    /// now appears deleted, so nothing may be deleted permanently if this check fails.
     ///
     /// # Errors
-    /// `Corrupt` if a batch was lost; the message says what to do.
+    /// `Corrupt` if a batch was lost. The message explains how to recover.
     fn check_complete(&self) -> Result<()> {
         Ok(())
     }
 }
 
-/// Writes those methods of [`Kv`] that only call another index. For example,
-/// `forward_kv!(this => this.inner; get, now)` writes `get` and `now`, which call those of `self.inner`.
+/// Generates [`Kv`] methods that delegate to another index. For example, `forward_kv!(this => this.inner;
+/// get, latest_cursor)` generates `get` and `latest_cursor` methods that call `self.inner`.
 #[macro_export]
 macro_rules! forward_kv {
     ($this:ident => $inner:expr; $($method:ident),+) => {
@@ -114,6 +138,18 @@ macro_rules! forward_kv {
         ) -> larder_core::Result<Vec<$crate::kv::KeyValue>> {
             let $this = self;
             $inner.scan(prefix, after, limit)
+        }
+    };
+    (@visit $this:ident => $inner:expr) => {
+        fn visit(
+            &self,
+            prefix: &[u8],
+            after: Option<&[u8]>,
+            limit: usize,
+            visitor: $crate::kv::PairVisitor<'_>,
+        ) -> larder_core::Result<()> {
+            let $this = self;
+            $inner.visit(prefix, after, limit, visitor)
         }
     };
     (@keys $this:ident => $inner:expr) => {
@@ -165,21 +201,21 @@ macro_rules! forward_kv {
             $inner.changes(after, limit)
         }
     };
-    (@changes_of $this:ident => $inner:expr) => {
-        fn changes_of(
+    (@changes_for $this:ident => $inner:expr) => {
+        fn changes_for(
             &self,
             project: larder_core::ProjectNumber,
             after: &$crate::catalog::Cursor,
             limit: usize,
         ) -> larder_core::Result<(Vec<$crate::CatalogChange>, $crate::catalog::Cursor)> {
             let $this = self;
-            $inner.changes_of(project, after, limit)
+            $inner.changes_for(project, after, limit)
         }
     };
-    (@now $this:ident => $inner:expr) => {
-        fn now(&self) -> $crate::catalog::Cursor {
+    (@latest_cursor $this:ident => $inner:expr) => {
+        fn latest_cursor(&self) -> $crate::catalog::Cursor {
             let $this = self;
-            $inner.now()
+            $inner.latest_cursor()
         }
     };
     (@check_complete $this:ident => $inner:expr) => {
@@ -194,13 +230,14 @@ macro_rules! forward_kv {
 impl<K: Kv + ?Sized> Kv for Arc<K> {
     forward_kv!(
         this => **this;
-        get, scan, keys, apply, project, apply_for, wait_durable, changes, changes_of, now, check_complete
+        get, scan, visit, keys, apply, project, apply_for, wait_durable, changes, changes_for, latest_cursor,
+        check_complete
     );
 }
 
-fn must_be_home(project: ProjectNumber) -> Result<()> {
+fn ensure_home(project: ProjectNumber) -> Result<()> {
     if project == ProjectNumber::HOME {
         return Ok(());
     }
-    Err(Error::unsupported(format!("this index has no feed of project {project}")))
+    Err(Error::unsupported(format!("this index has no change feed for project {project}")))
 }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 /// The number of chunks whose last use is remembered: 64 GiB of chunks of average size, in 8 MB of memory.
 /// All other chunks count as older.
-const KNOWN_MAX: usize = 1 << 18;
+const MAX_TRACKED: usize = 1 << 18;
 
 /// The last use of each chunk, keyed by the first eight bytes of its id. Time is a counter of uses.
 #[derive(Default)]
@@ -23,11 +23,11 @@ struct Uses {
 
 impl LruClock {
     /// Records a use of `id`. Readers call this before they look up the chunk, so that eviction spares it.
-    pub fn used(&self, id: &ChunkId) {
+    pub fn touch(&self, id: &ChunkId) {
         let uses = &mut *self.0.lock();
         uses.now += 1;
         uses.young.insert(id.prefix(), uses.now);
-        if uses.young.len() >= KNOWN_MAX / 2 {
+        if uses.young.len() >= MAX_TRACKED / 2 {
             uses.old = std::mem::take(&mut uses.young);
         }
     }
@@ -45,15 +45,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recent_uses_are_known_and_memory_is_bounded() {
-        let recent = LruClock::default();
+    fn tracks_recent_uses_in_bounded_memory() {
+        let lru = LruClock::default();
         let id = |i: u64| ChunkId::from_body(&i.to_le_bytes());
-        (0..KNOWN_MAX as u64).for_each(|i| recent.used(&id(i)));
-        let last = recent.last_use(&id(KNOWN_MAX as u64 - 1));
-        recent.used(&id(KNOWN_MAX as u64 - 2));
-        assert!(recent.last_use(&id(KNOWN_MAX as u64 - 2)) > last);
-        assert_eq!(recent.last_use(&id(1)), 0, "long ago");
-        let uses = recent.0.lock();
-        assert!(uses.young.len() + uses.old.len() <= KNOWN_MAX);
+        (0..MAX_TRACKED as u64).for_each(|i| lru.touch(&id(i)));
+        let last = lru.last_use(&id(MAX_TRACKED as u64 - 1));
+        lru.touch(&id(MAX_TRACKED as u64 - 2));
+        assert!(lru.last_use(&id(MAX_TRACKED as u64 - 2)) > last);
+        assert_eq!(lru.last_use(&id(1)), 0, "old uses are forgotten");
+        let uses = lru.0.lock();
+        assert!(uses.young.len() + uses.old.len() <= MAX_TRACKED);
     }
 }

@@ -1,85 +1,92 @@
-//! The index of a server as the catalog of one project sees it.
+//! One project's view of a server's shared key-value index.
 //!
-//! All projects share an index. The keys of `home` are those of its catalog. A key of another project has the
-//! top bit of its first byte set, and the number of the project behind it:
+//! All projects share one index. The keys of `home` are stored unchanged. For any other project, the top bit
+//! of the first byte is set and the project number is inserted after it:
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | field |
 //! |---|---|---|
-//! | 0 | 1 | kind of the key, plus 128 |
-//! | 1 | 4 | number of the project, big endian |
+//! | 0 | 1 | key kind, plus 128 |
+//! | 1 | 4 | project number, big endian |
 //! | 5 | | the rest of the key |
 //!
-//! So all nodes of all projects have two prefixes, and garbage collection cannot miss a project.
+//! Two prefixes therefore cover the nodes of all projects, so garbage collection cannot miss a project.
 //!
-//! See `docs/decisions/0170-a-project-is-a-catalog-of-its-own.md`.
+//! See `docs/decisions/0170-one-catalog-per-project.md`.
 
 use crate::catalog::{CatalogChange, Cursor};
-use crate::kv::{KeyValue, Kv, WriteBatch};
+use crate::kv::{KeyValue, Kv, PairVisitor, WriteBatch};
 use larder_core::{Error, ProjectNumber, Result};
 
-/// Set in the first byte of the keys of projects besides `home`. No kind of key has it.
-const OF_PROJECT: u8 = 0x80;
-/// The offset of the rest of such a key.
-const REST: usize = 5;
+/// The bit set in the first key byte for projects other than `home`. No key kind uses this bit.
+const PROJECT_BIT: u8 = 0x80;
+/// The offset at which such a key continues after the project number.
+const SUFFIX_OFFSET: usize = 5;
 
-/// Returns the prefix of the keys of this kind that belong to projects besides `home`.
-pub(crate) fn in_projects(kind: &[u8]) -> Vec<u8> {
-    kind.iter().map(|byte| byte | OF_PROJECT).collect()
+/// Returns the prefix of all keys of this kind in projects other than `home`.
+pub(crate) fn projects_prefix(kind: &[u8]) -> Vec<u8> {
+    kind.iter().map(|byte| byte | PROJECT_BIT).collect()
 }
 
 /// Returns the project of a key in the index of a server.
 ///
 /// # Errors
 /// `Corrupt` if the key is too short.
-pub(crate) fn project_of(key: &[u8]) -> Result<ProjectNumber> {
-    if key.first().is_none_or(|kind| kind & OF_PROJECT == 0) {
+pub(crate) fn key_project(key: &[u8]) -> Result<ProjectNumber> {
+    if key.first().is_none_or(|kind| kind & PROJECT_BIT == 0) {
         return Ok(ProjectNumber::HOME);
     }
-    let number = key.get(1..REST).and_then(|number| number.try_into().ok()).map(u32::from_be_bytes);
-    number.map(ProjectNumber).ok_or_else(|| Error::corrupt("key of a project without its number"))
+    let number = key.get(1..SUFFIX_OFFSET).and_then(|number| number.try_into().ok()).map(u32::from_be_bytes);
+    number.map(ProjectNumber).ok_or_else(|| Error::corrupt("project key has no project number"))
 }
 
-/// Returns the part after the number in the key of a project other than `home`.
-pub(crate) fn rest_of(key: &[u8]) -> &[u8] {
-    key.get(REST..).unwrap_or_default()
+/// Returns the part of `key` that follows the project number. The key must belong to a project other than
+/// `home`.
+pub(crate) fn key_suffix(key: &[u8]) -> &[u8] {
+    key.get(SUFFIX_OFFSET..).unwrap_or_default()
 }
 
-/// The part of a server's index `K` that belongs to one project, with the keys and the feed of a catalog of
-/// its own.
+/// Removes the project number from the key of a project other than `home`.
+fn strip_project(key: &[u8]) -> Vec<u8> {
+    [&[key[0] & !PROJECT_BIT][..], &key[SUFFIX_OFFSET..]].concat()
+}
+
+/// One project's part of a server's index `K`. It behaves like a standalone index with its own keys and
+/// change feed.
 pub struct ProjectKv<K> {
     kv: K,
     project: ProjectNumber,
 }
 
 impl<K: Kv> ProjectKv<K> {
-    /// Returns the part of `project` in `kv`, the index of the whole server.
+    /// Returns the view of `kv`, the index of the whole server, that contains only the keys of `project`.
     pub fn new(kv: K, project: ProjectNumber) -> Self {
         Self { kv, project }
     }
 
-    /// Returns the key in the index of the server, or `None` if a project has no such keys.
-    fn outer(&self, key: &[u8]) -> Option<Vec<u8>> {
+    /// Maps a project key to its key in the server's index. Returns `None` if the key is not valid for a
+    /// project.
+    fn to_outer_key(&self, key: &[u8]) -> Option<Vec<u8>> {
         if self.project == ProjectNumber::HOME {
             return Some(key.to_vec());
         }
         let (kind, rest) = key.split_first()?;
         let number = self.project.0.to_be_bytes();
-        (kind & OF_PROJECT == 0).then(|| [&[kind | OF_PROJECT][..], &number, rest].concat())
+        (kind & PROJECT_BIT == 0).then(|| [&[kind | PROJECT_BIT][..], &number, rest].concat())
     }
 
-    /// Returns the key that the catalog of the project knows.
-    fn inner(&self, key: Vec<u8>) -> Vec<u8> {
+    /// Maps a key in the server's index back to the project's key.
+    fn to_inner_key(&self, key: Vec<u8>) -> Vec<u8> {
         if self.project == ProjectNumber::HOME {
             return key;
         }
-        [&[key[0] & !OF_PROJECT][..], &key[REST..]].concat()
+        strip_project(&key)
     }
 
     /// Returns up to `limit` pairs of any kind after the key `after`.
     fn scan_all(&self, after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
         let mut found = Vec::new();
         let first = after.and_then(|after| after.first().copied()).unwrap_or_default();
-        for kind in first..OF_PROJECT {
+        for kind in first..PROJECT_BIT {
             if found.len() == limit {
                 break;
             }
@@ -92,17 +99,35 @@ impl<K: Kv> ProjectKv<K> {
 
 impl<K: Kv> Kv for ProjectKv<K> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.outer(key).map_or(Ok(None), |key| self.kv.get(&key))
+        self.to_outer_key(key).map_or(Ok(None), |key| self.kv.get(&key))
     }
 
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
         if prefix.is_empty() && self.project != ProjectNumber::HOME {
             return self.scan_all(after, limit);
         }
-        let Some(prefix) = self.outer(prefix) else { return Ok(Vec::new()) };
-        let after = after.and_then(|after| self.outer(after));
+        let Some(prefix) = self.to_outer_key(prefix) else { return Ok(Vec::new()) };
+        let after = after.and_then(|after| self.to_outer_key(after));
         let pairs = self.kv.scan(&prefix, after.as_deref(), limit)?;
-        Ok(pairs.into_iter().map(|(key, value)| (self.inner(key), value)).collect())
+        Ok(pairs.into_iter().map(|(key, value)| (self.to_inner_key(key), value)).collect())
+    }
+
+    fn visit(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+        visitor: PairVisitor<'_>,
+    ) -> Result<()> {
+        if self.project == ProjectNumber::HOME {
+            return self.kv.visit(prefix, after, limit, visitor);
+        }
+        if prefix.is_empty() {
+            return self.scan_all(after, limit)?.iter().try_for_each(|(key, value)| visitor(key, value));
+        }
+        let Some(prefix) = self.to_outer_key(prefix) else { return Ok(()) };
+        let after = after.and_then(|after| self.to_outer_key(after));
+        self.kv.visit(&prefix, after.as_deref(), limit, &mut |key, value| visitor(&strip_project(key), value))
     }
 
     fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
@@ -110,10 +135,10 @@ impl<K: Kv> Kv for ProjectKv<K> {
             let pairs = self.scan_all(after, limit)?;
             return Ok(pairs.into_iter().map(|(key, _)| key).collect());
         }
-        let Some(prefix) = self.outer(prefix) else { return Ok(Vec::new()) };
-        let after = after.and_then(|after| self.outer(after));
+        let Some(prefix) = self.to_outer_key(prefix) else { return Ok(Vec::new()) };
+        let after = after.and_then(|after| self.to_outer_key(after));
         let keys = self.kv.keys(&prefix, after.as_deref(), limit)?;
-        Ok(keys.into_iter().map(|key| self.inner(key)).collect())
+        Ok(keys.into_iter().map(|key| self.to_inner_key(key)).collect())
     }
 
     fn apply(&self, batch: WriteBatch) -> Result<u64> {
@@ -125,19 +150,20 @@ impl<K: Kv> Kv for ProjectKv<K> {
     }
 
     fn apply_for(&self, project: ProjectNumber, batch: WriteBatch) -> Result<u64> {
-        let outer = |(key, value): (Vec<u8>, Option<Vec<u8>>)| {
-            let key = self.outer(&key).ok_or_else(|| Error::invalid("key of another project"))?;
+        let to_outer_key = |(key, value): (Vec<u8>, Option<Vec<u8>>)| {
+            let key =
+                self.to_outer_key(&key).ok_or_else(|| Error::invalid("key belongs to another project"))?;
             Ok((key, value))
         };
-        let edits = batch.edits.into_iter().map(outer).collect::<Result<_>>()?;
+        let edits = batch.edits.into_iter().map(to_outer_key).collect::<Result<_>>()?;
         self.kv.apply_for(project, WriteBatch { edits, changes: batch.changes })
     }
 
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
-        self.kv.changes_of(self.project, after, limit)
+        self.kv.changes_for(self.project, after, limit)
     }
 
-    crate::forward_kv!(this => this.kv; wait_durable, changes_of, now, check_complete);
+    crate::forward_kv!(this => this.kv; wait_durable, changes_for, latest_cursor, check_complete);
 }
 
 #[cfg(test)]
@@ -146,16 +172,25 @@ mod tests {
     use crate::memory::MemoryKv;
     use std::sync::Arc;
 
-    /// Returns the keys that an index has.
+    /// Returns all keys of an index, and checks that `scan`, `keys` and `visit` agree.
     fn keys(kv: &impl Kv) -> Vec<Vec<u8>> {
-        let all = kv.scan(b"", None, usize::MAX).expect("the index answers");
+        let all = kv.scan(b"", None, usize::MAX).expect("the index lookup succeeds");
         let all: Vec<Vec<u8>> = all.into_iter().map(|pair| pair.0).collect();
-        assert_eq!(kv.keys(b"", None, usize::MAX).expect("the index answers"), all);
+        assert_eq!(kv.keys(b"", None, usize::MAX).expect("the index lookup succeeds"), all);
+        for prefix in [&b""[..], b"n"] {
+            let mut visited = Vec::new();
+            let outcome = kv.visit(prefix, None, usize::MAX, &mut |key, value| {
+                visited.push((key.to_vec(), value.to_vec()));
+                Ok(())
+            });
+            outcome.expect("the index lookup succeeds");
+            assert_eq!(visited, kv.scan(prefix, None, usize::MAX).expect("the index lookup succeeds"));
+        }
         all
     }
 
     #[test]
-    fn keys_of_projects_are_golden() {
+    fn project_key_layout_is_stable() {
         let all = Arc::new(MemoryKv::default());
         for number in [0, 1, 0x0102_0304] {
             let kv = ProjectKv::new(all.clone(), ProjectNumber(number));
@@ -175,10 +210,10 @@ mod tests {
             b"\xee\x01\x02\x03\x04ac",
         ];
         assert_eq!(keys(&all), expected);
-        let numbers: Vec<u32> = expected.map(|key| project_of(key).expect("the key is whole").0).to_vec();
+        let numbers: Vec<u32> = expected.map(|key| key_project(key).expect("the key is valid").0).to_vec();
         assert_eq!(numbers, [0, 0, 0, 1, 0x0102_0304, 1, 1, 0x0102_0304, 0x0102_0304]);
-        assert!(project_of(b"\xee\0\0\x01").is_err());
-        assert_eq!(in_projects(b"n"), b"\xee");
+        assert!(key_project(b"\xee\0\0\x01").is_err());
+        assert_eq!(projects_prefix(b"n"), b"\xee");
     }
 
     #[test]
@@ -196,15 +231,16 @@ mod tests {
         set(&two, b"na", None).expect("the edit is applied");
         assert_eq!(keys(&one), [&b"a"[..], b"na", b"nb", b"z\xff"]);
         assert_eq!(keys(&two), [&b"a"[..], b"nb", b"z\xff"]);
-        assert_eq!(one.get(b"na").expect("the index answers").as_deref(), Some(&b"1"[..]));
-        assert_eq!(two.get(b"na").expect("the index answers"), None);
-        assert_eq!(one.keys(b"n", Some(b"na"), 9).expect("the index answers"), [b"nb"]);
-        let after = |key: &[u8]| one.scan(b"", Some(key), 2).expect("the index answers");
+        assert_eq!(one.get(b"na").expect("the index lookup succeeds").as_deref(), Some(&b"1"[..]));
+        assert_eq!(two.get(b"na").expect("the index lookup succeeds"), None);
+        assert_eq!(one.keys(b"n", Some(b"na"), 9).expect("the index lookup succeeds"), [b"nb"]);
+        let after = |key: &[u8]| one.scan(b"", Some(key), 2).expect("the index lookup succeeds");
         assert_eq!(after(b"a").iter().map(|pair| &pair.0[..]).collect::<Vec<_>>(), [b"na", b"nb"]);
         assert_eq!(after(b"nb").iter().map(|pair| &pair.0[..]).collect::<Vec<_>>(), [b"z\xff"]);
-        // Not even those of other projects, whose keys begin with this byte.
-        assert_eq!(one.scan(b"\xee", None, 9).expect("the index answers"), []);
-        assert_eq!(one.get(b"\xee\0\0\0\x02nb").expect("the index answers"), None);
+        // Keys of other projects cannot be reached by naming them directly, with the project bit set in the
+        // first byte.
+        assert_eq!(one.scan(b"\xee", None, 9).expect("the index lookup succeeds"), []);
+        assert_eq!(one.get(b"\xee\0\0\0\x02nb").expect("the index lookup succeeds"), None);
         assert!(set(&one, b"\xee\0\0\0\x02nb", None).is_err());
     }
 }

@@ -1,19 +1,20 @@
 //! Requests garbage collection when writers run out of disk space.
 //!
-//! A refused chunk requests a collection. Until there is space again, every lease that ends requests another
-//! one: the chunks of a failed copy stay in use until its file is closed or removed. A writer waits for such
-//! a collection before it gets an error, because the space of a failed copy should be free at once.
+//! Rejecting a chunk requests a collection. Until space is available again, every released lease requests
+//! another, because the chunks of a failed file copy stay leased until the file is closed or removed. A
+//! writer waits for such a collection before failing, so that the space of a failed copy appears to be freed
+//! immediately.
 
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
 
 /// The longest time that a writer waits for a collection.
-const WAIT_MAX: Duration = Duration::from_secs(20);
-/// The most writers that wait at the same time. Further ones get an error at once: a mount has eight threads
-/// for all requests.
-const WAITERS_MAX: usize = 4;
+const MAX_WAIT: Duration = Duration::from_secs(20);
+/// The maximum number of waiting writers. Additional writers fail immediately, because a mount has only eight
+/// threads for all requests.
+const MAX_WAITERS: usize = 4;
 
-/// The signals between writers and the thread that runs collections. It never runs a collection itself.
+/// Signaling between writers and the garbage collection thread. This type never runs a collection itself.
 #[derive(Default)]
 pub struct SpaceShortage {
     state: Mutex<ShortageState>,
@@ -22,107 +23,113 @@ pub struct SpaceShortage {
 
 #[derive(Default)]
 struct ShortageState {
-    /// A chunk was refused, and no later check of the free space has succeeded.
-    short: bool,
-    wanted: bool,
-    ended: bool,
-    /// A thread runs collections on request.
-    is_served: bool,
+    /// True if a chunk was rejected and no later free space check has succeeded.
+    is_short: bool,
+    is_requested: bool,
+    is_shut_down: bool,
+    /// True if a thread is serving collection requests.
+    has_collector: bool,
     is_running: bool,
     /// The number of collections that have finished.
-    finished: u64,
-    /// The bytes of chunks whose lease ended since the last collection began. It may free them.
+    finished_collections: u64,
+    /// The size of the chunks whose leases were released since the last collection began, which the next
+    /// collection may free.
     released_bytes: u64,
-    waiting: usize,
-    /// The value of `finished` when a writer last waited without success. The others need not wait for the
-    /// same collection.
-    late: Option<u64>,
+    waiting_writers: usize,
+    /// The value of `finished_collections` when a writer last timed out, so that other writers do not wait
+    /// for the same collection.
+    timed_out_at: Option<u64>,
 }
 
 /// A running collection. Dropping it wakes the writers that wait for it.
-pub(crate) struct Collection<'a>(&'a SpaceShortage);
+pub(crate) struct CollectionGuard<'a>(&'a SpaceShortage);
 
-impl Drop for Collection<'_> {
+impl Drop for CollectionGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_running = false;
-        state.finished += 1;
+        state.finished_collections += 1;
         self.0.changed.notify_all();
     }
 }
 
 impl SpaceShortage {
-    /// Reports that a chunk was refused for lack of space.
-    pub(crate) fn refused(&self) {
+    /// Reports that a chunk was rejected for lack of space.
+    pub(crate) fn report_full(&self) {
         let mut state = self.state.lock();
-        (state.short, state.wanted) = (true, true);
+        (state.is_short, state.is_requested) = (true, true);
         self.changed.notify_all();
     }
 
     /// Reports that a check found enough free space.
-    pub(crate) fn relieved(&self) {
-        self.state.lock().short = false;
+    pub(crate) fn report_space_available(&self) {
+        self.state.lock().is_short = false;
     }
 
-    /// Reports that a lease with `bytes` of chunks ended. Nothing may reference them, so a collection may
-    /// free space.
-    pub(crate) fn lease_ended(&self, bytes: u64) {
+    /// Reports that a lease on `bytes` of chunks was released. They may now be unreferenced, so a collection
+    /// could free space.
+    pub(crate) fn report_lease_released(&self, bytes: u64) {
         let mut state = self.state.lock();
         state.released_bytes = state.released_bytes.saturating_add(bytes);
-        if state.short {
-            state.wanted = true;
+        if state.is_short {
+            state.is_requested = true;
             self.changed.notify_all();
         }
     }
 
     /// Reports that a collection begins.
-    pub(crate) fn begin_collection(&self) -> Collection<'_> {
+    pub(crate) fn begin_collection(&self) -> CollectionGuard<'_> {
         let mut state = self.state.lock();
         (state.is_running, state.released_bytes) = (true, 0);
-        Collection(self)
+        CollectionGuard(self)
     }
 
     /// Returns the number of collections that have finished.
-    pub(crate) fn finished(&self) -> u64 {
-        self.state.lock().finished
+    pub(crate) fn finished_collections(&self) -> u64 {
+        self.state.lock().finished_collections
     }
 
-    /// Waits for a collection that may free `len` bytes, after `finished` others. Returns true if one has
-    /// finished, and false at once if none would help.
-    pub(crate) fn wait_for_collection(&self, len: u64, finished: u64) -> bool {
+    /// Waits for a collection that might free `len` bytes. `finished_collections` is the collection count
+    /// that the caller last saw. Returns true once another collection has finished. Returns false on timeout,
+    /// or immediately if no collection would help.
+    pub(crate) fn wait_for_collection(&self, len: u64, finished_collections: u64) -> bool {
         let mut state = self.state.lock();
-        if state.finished != finished {
+        if state.finished_collections != finished_collections {
             return true;
         }
         let may_help = state.is_running || state.released_bytes >= len;
-        let is_answered = state.is_served && !state.ended && state.late != Some(finished);
-        if !may_help || !is_answered || state.waiting >= WAITERS_MAX {
+        let will_run =
+            state.has_collector && !state.is_shut_down && state.timed_out_at != Some(finished_collections);
+        if !may_help || !will_run || state.waiting_writers >= MAX_WAITERS {
             return false;
         }
-        state.wanted |= state.released_bytes >= len;
+        state.is_requested |= state.released_bytes >= len;
         self.changed.notify_all();
-        state.waiting += 1;
-        let is_pending = |state: &mut ShortageState| state.finished == finished && !state.ended;
-        let wait = self.changed.wait_while_for(&mut state, is_pending, WAIT_MAX);
-        state.waiting -= 1;
-        if wait.timed_out() {
-            state.late = Some(finished);
+        state.waiting_writers += 1;
+        let is_pending = |state: &mut ShortageState| {
+            state.finished_collections == finished_collections && !state.is_shut_down
+        };
+        let wait_result = self.changed.wait_while_for(&mut state, is_pending, MAX_WAIT);
+        state.waiting_writers -= 1;
+        if wait_result.timed_out() {
+            state.timed_out_at = Some(finished_collections);
         }
-        state.finished != finished
+        state.finished_collections != finished_collections
     }
 
     /// Waits for a request and clears it. Returns false once the store is closed.
-    pub fn wait(&self) -> bool {
+    pub fn wait_for_request(&self) -> bool {
         let mut state = self.state.lock();
-        state.is_served = true;
-        self.changed.wait_while(&mut state, |state| !state.wanted && !state.ended);
-        state.wanted = false;
-        !state.ended
+        state.has_collector = true;
+        self.changed.wait_while(&mut state, |state| !state.is_requested && !state.is_shut_down);
+        state.is_requested = false;
+        !state.is_shut_down
     }
 
-    /// Wakes [`SpaceShortage::wait`] for good, because the store is being closed.
-    pub fn end(&self) {
-        self.state.lock().ended = true;
+    /// Makes all current and future calls to [`SpaceShortage::wait_for_request`] return, because the store is
+    /// closing.
+    pub fn shut_down(&self) {
+        self.state.lock().is_shut_down = true;
         self.changed.notify_all();
     }
 }
@@ -131,44 +138,44 @@ impl SpaceShortage {
 mod tests {
     use super::*;
 
-    fn is_wanted(shortage: &SpaceShortage) -> bool {
-        std::mem::take(&mut shortage.state.lock().wanted)
+    fn take_request(shortage: &SpaceShortage) -> bool {
+        std::mem::take(&mut shortage.state.lock().is_requested)
     }
 
     #[test]
-    fn released_chunks_count_only_during_a_shortage() {
+    fn released_leases_request_gc_only_during_a_shortage() {
         let shortage = SpaceShortage::default();
-        shortage.lease_ended(1);
-        assert!(!is_wanted(&shortage), "there is space");
-        shortage.refused();
-        assert!(shortage.wait());
-        shortage.lease_ended(1);
-        assert!(is_wanted(&shortage));
-        shortage.relieved();
-        shortage.lease_ended(1);
-        assert!(!is_wanted(&shortage));
-        shortage.end();
-        assert!(!shortage.wait());
+        shortage.report_lease_released(1);
+        assert!(!take_request(&shortage), "there is space");
+        shortage.report_full();
+        assert!(shortage.wait_for_request());
+        shortage.report_lease_released(1);
+        assert!(take_request(&shortage));
+        shortage.report_space_available();
+        shortage.report_lease_released(1);
+        assert!(!take_request(&shortage));
+        shortage.shut_down();
+        assert!(!shortage.wait_for_request());
     }
 
     #[test]
     fn writers_wait_only_for_a_collection_that_may_help() {
         let shortage = SpaceShortage::default();
-        shortage.lease_ended(10);
+        shortage.report_lease_released(10);
         assert!(!shortage.wait_for_collection(5, 0), "no thread runs collections");
-        shortage.refused();
-        assert!(shortage.wait());
+        shortage.report_full();
+        assert!(shortage.wait_for_request());
         drop(shortage.begin_collection());
-        assert!(shortage.wait_for_collection(5, 0), "a collection has finished since the refusal");
+        assert!(shortage.wait_for_collection(5, 0), "a collection has finished since the rejection");
         assert!(!shortage.wait_for_collection(5, 1), "nothing was released since");
-        shortage.lease_ended(10);
+        shortage.report_lease_released(10);
         assert!(!shortage.wait_for_collection(11, 1), "too little was released");
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| shortage.wait_for_collection(10, 1));
-            while shortage.state.lock().waiting == 0 {
+            while shortage.state.lock().waiting_writers == 0 {
                 std::thread::yield_now();
             }
-            assert!(shortage.wait(), "the writer requests a collection");
+            assert!(shortage.wait_for_request(), "the writer requests a collection");
             drop(shortage.begin_collection());
             assert!(writer.join().expect("no panic"));
         });

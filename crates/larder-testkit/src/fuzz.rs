@@ -1,34 +1,35 @@
-//! Changes valid inputs at random, to find those at which a parser panics.
+//! A small mutation fuzzer, which randomly mutates valid inputs to find ones that make a parser panic.
 //!
-//! Parsers see bytes and text only. So this works beside the code of any crate, also of those that this one
-//! uses. The inputs depend on `LARDER_TEST_SEED` only.
+//! Its interface uses only bytes and text, so it works in the unit tests of any crate, including the crates
+//! that this one depends on. The generated inputs are determined entirely by `LARDER_TEST_SEED`.
 
 use crate::{Random, scaled};
 use std::ops::Range;
 
-/// How many changed inputs a parser gets at scale 1.
+/// The number of mutated inputs per parser at scale 1.
 const RUNS: u64 = 2000;
-/// The most changes of an input.
-const CHANGES_MAX: u64 = 4;
-/// The longest piece that is removed or repeated, in bytes.
-const PIECE_MAX_BYTES: u64 = 16;
-/// The most repetitions of a piece, as a power of two. Deep nesting and long lists need many.
-const REPEATS_MAX_LOG: u64 = 6;
+/// The maximum number of mutations per input.
+const MAX_MUTATIONS: u64 = 4;
+/// The maximum length of a slice that is removed or repeated, in bytes.
+const MAX_SLICE_BYTES: u64 = 16;
+/// The maximum number of times a slice is repeated, as a power of two. Deep nesting and long lists need many
+/// repetitions.
+const MAX_REPEATS_LOG2: u64 = 6;
 
-/// Text that has a meaning in some format, and characters of several bytes.
+/// Tokens that are significant in various formats, and some multi-byte characters.
 const SYNTAX: &[&str] = &[
     "\0", "\t", "\n", "\r\n", "\r\n\r\n", " ", "\"", "'", "\\", "\\x", "/", "//", "..", ".", "%", "%00",
     "%2F", "%ff", "+", "-", "--", ":", "::", ";", ",", "=", "==", "&", "&#0;", "?", "#", "*", "**", "!", "@",
     "[", "]", "(", ")", "{", "}", "<", "</", ">", "]]>", "null", "1e999", "NaN", "\u{e9}", "e\u{301}",
     "\u{958}", "\u{2028}",
 ];
-/// Powers of two at which types of numbers end.
-const LIMITS_LOG: &[u32] = &[0, 7, 8, 15, 16, 31, 32, 63, 64];
+/// The powers of two at the limits of integer types.
+const INTEGER_LIMITS_LOG2: &[u32] = &[0, 7, 8, 15, 16, 31, 32, 63, 64];
 
 /// Prints an input if its parser panics.
-struct Shown<'a>(&'a [u8]);
+struct PrintOnPanic<'a>(&'a [u8]);
 
-impl Drop for Shown<'_> {
+impl Drop for PrintOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("this input panics: b\"{}\"", self.0.escape_ascii());
@@ -36,25 +37,25 @@ impl Drop for Shown<'_> {
     }
 }
 
-/// Passes `inputs`, at least one, and thousands of changed copies to `parse`, which must not panic.
+/// Calls `parse` with each of `inputs` and then with thousands of mutated copies. `inputs` must not be empty.
 ///
 /// # Panics
-/// If `parse` does. The input is printed.
+/// If `parse` panics. The offending input is printed.
 pub fn fuzz<I: AsRef<[u8]>, T>(inputs: &[I], mut parse: impl FnMut(&[u8]) -> T) {
     let mut check = |input: &[u8]| {
-        let _shown = Shown(input);
+        let _guard = PrintOnPanic(input);
         drop(parse(input));
     };
     inputs.iter().for_each(|input| check(input.as_ref()));
     let mut random = Random::seeded();
     for _ in 0..scaled(RUNS) {
-        let input = random.one_of(inputs).as_ref();
-        let other = random.one_of(inputs).as_ref();
-        check(&changed(&mut random, input, other));
+        let input = random.choose(inputs).as_ref();
+        let other = random.choose(inputs).as_ref();
+        check(&mutate(&mut random, input, other));
     }
 }
 
-/// Does the same for a parser of text. What is not UTF-8 becomes U+FFFD.
+/// Like [`fuzz`], but for a parser that takes text. Invalid UTF-8 is replaced with U+FFFD.
 ///
 /// # Panics
 /// Same as [`fuzz`].
@@ -62,32 +63,32 @@ pub fn fuzz_text<T>(inputs: &[&str], mut parse: impl FnMut(&str) -> T) {
     fuzz(inputs, |input| parse(&String::from_utf8_lossy(input)));
 }
 
-/// Returns `input` with one to four changes. It may end as `other` does.
-pub fn changed(random: &mut Random, input: &[u8], other: &[u8]) -> Vec<u8> {
+/// Returns `input` with one to four mutations, which may include splicing in the end of `other`.
+pub fn mutate(random: &mut Random, input: &[u8], other: &[u8]) -> Vec<u8> {
     let mut bytes = input.to_vec();
-    for _ in 0..=random.below(CHANGES_MAX) {
-        change(random, &mut bytes, other);
+    for _ in 0..=random.below(MAX_MUTATIONS) {
+        mutate_once(random, &mut bytes, other);
     }
     bytes
 }
 
-fn change(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
+fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
     let at = random.below(bytes.len() as u64 + 1) as usize;
-    let end = bytes.len().min(at + random.below(PIECE_MAX_BYTES + 1) as usize);
+    let end = bytes.len().min(at + random.below(MAX_SLICE_BYTES + 1) as usize);
     match random.below(7) {
         0 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1_u8 << random.below(8)),
         1 => replace(bytes, at..end, &[]),
         2 => {
-            let piece = bytes[at..end].repeat(1_usize << random.below(REPEATS_MAX_LOG + 1));
-            replace(bytes, at..at, &piece);
+            let repeated = bytes[at..end].repeat(1_usize << random.below(MAX_REPEATS_LOG2 + 1));
+            replace(bytes, at..at, &repeated);
         }
-        // All ones are the highest number of a binary format.
+        // Setting all bits produces the largest number in a binary format.
         3 => bytes[at..end].fill(0xff),
-        4 => replace(bytes, at..at, random.one_of(SYNTAX).as_bytes()),
+        4 => replace(bytes, at..at, random.choose(SYNTAX).as_bytes()),
         5 => {
             let digits = digits_from(bytes, at);
-            let sign = *random.one_of(&["", "", "-", "+"]);
-            let number = (1_u128 << random.one_of(LIMITS_LOG)) - u128::from(random.below(2));
+            let sign = *random.choose(&["", "", "-", "+"]);
+            let number = (1_u128 << random.choose(INTEGER_LIMITS_LOG2)) - u128::from(random.below(2));
             replace(bytes, digits, format!("{sign}{number}").as_bytes());
         }
         _ => {
@@ -98,11 +99,12 @@ fn change(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
     }
 }
 
-fn replace(bytes: &mut Vec<u8>, range: Range<usize>, by: &[u8]) {
-    drop(bytes.splice(range, by.iter().copied()));
+fn replace(bytes: &mut Vec<u8>, range: Range<usize>, replacement: &[u8]) {
+    drop(bytes.splice(range, replacement.iter().copied()));
 }
 
-/// Returns where the next digits are, from `at` on. Without any, this is the end.
+/// Returns the range of the next run of digits at or after `at`, or an empty range at the end if there is
+/// none.
 fn digits_from(bytes: &[u8], at: usize) -> Range<usize> {
     let is_digit = |byte: &&u8| byte.is_ascii_digit();
     let start = at + bytes[at..].iter().take_while(|byte| !is_digit(byte)).count();
@@ -114,10 +116,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_reach_limits_of_numbers_and_mix_inputs() {
+    fn mutations_hit_integer_limits_and_splice_inputs() {
         let mut random = Random::new(1);
-        let mut made = (0..100_000).map(|_| changed(&mut random, b"length=5;", b"depth=1,"));
-        assert!(made.any(|input| input == b"length=4294967296;"));
-        assert!(made.any(|input| input == b"length=1,"));
+        let mut mutated = (0..100_000).map(|_| mutate(&mut random, b"length=5;", b"depth=1,"));
+        assert!(mutated.any(|input| input == b"length=4294967296;"));
+        assert!(mutated.any(|input| input == b"length=1,"));
     }
 }

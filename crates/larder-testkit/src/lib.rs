@@ -1,7 +1,30 @@
-//! Code that the tests of several crates share. Other crates depend on it for their tests only. It uses no
-//! crate above `larder-store`: the tests of that crate would have to compile it too.
+//! Test utilities shared by several crates, which use it only as a dev-dependency. It must not depend on any
+//! crate above `larder-store`, because the tests of `larder-store` would then have to compile that crate too.
+//!
+//! - Randomized tests: [`Random`], [`fuzz()`] and [`property_config`] all follow the [`seed`] of the test
+//!   run, and [`scaled`] sizes a test for soak runs. [`tree_model`] is a reference model of a file tree.
+//! - Fakes: [`Server`] is an in-process server for device tests, [`objects`] is an in-memory object store,
+//!   and [`faulty`] injects errors into a store or catalog.
+//! - Real services: [`bucket`] runs an S3 store, and [`postgres`] runs PostgreSQL. Call [`skip`] if a
+//!   prerequisite is missing.
+//! - Helpers: [`load`] has time limits that tolerate a busy machine, [`log`] captures log output, and
+//!   [`million`] fills a very large folder.
+//!
+//! # Example
+//!
+//! ```
+//! use larder_testkit::{Random, fuzz_text};
+//!
+//! // Random data that is reproducible from `LARDER_TEST_SEED`.
+//! let mut random = Random::seeded();
+//! assert_eq!(random.bytes(1024).len(), 1024);
+//!
+//! // Check that no mutation of these inputs makes the parser panic.
+//! fuzz_text(&["127.0.0.1:80", "[::1]:443"], |text| text.parse::<std::net::SocketAddr>());
+//! ```
 
 pub mod bucket;
+pub mod faulty;
 mod fuzz;
 pub mod load;
 pub mod log;
@@ -14,8 +37,8 @@ mod server;
 mod settings;
 pub mod tree_model;
 
-pub use fuzz::{changed, fuzz, fuzz_text};
+pub use fuzz::{fuzz, fuzz_text, mutate};
 pub use random::Random;
 pub use served_chunks::{ChunkFault, ServedChunks};
-pub use server::{Fault, Meanwhile, Request, Server};
+pub use server::{Fault, Request, Server, ServerHook};
 pub use settings::{is_scaled_up, property_config, scaled, seed, setting, skip};

@@ -20,8 +20,8 @@ impl Write for Lines {
     }
 }
 
-/// Runs `work`, and returns what this thread logs meanwhile at `level` or a more severe one.
-pub fn logged(level: Level, work: impl FnOnce()) -> String {
+/// Runs `work`, and returns everything that this thread logs during it at `level` or above.
+pub fn capture_logs(level: Level, work: impl FnOnce()) -> String {
     // While only one subscriber exists, tracing asks the current thread's subscriber whether a new call site
     // is enabled, and caches the result for all threads. A parallel test could then disable our messages.
     static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
@@ -37,5 +37,5 @@ pub fn logged(level: Level, work: impl FnOnce()) -> String {
         .finish();
     tracing::subscriber::with_default(subscriber, work);
     let text = lines.0.lock().clone();
-    String::from_utf8(text).expect("a log is text")
+    String::from_utf8(text).expect("the log is UTF-8")
 }

@@ -1,17 +1,17 @@
-//! An object store in the test process. It fails as real ones do, and counts what it is asked for.
+//! An in-process object store. It can fail in the ways that real ones do, and counts its requests.
 //!
-//! It never says that an object is missing if it has it: a copy may rely on that.
+//! It never reports an existing object as missing, because backups are allowed to rely on that.
 
 use crate::Random;
 use bytes::Bytes;
 use larder_core::{Error, Result};
-use larder_store::log::copy::Objects;
+use larder_store::log::backup::ObjectStore;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Objects in memory. Clones share them, and their faults, hook and counts.
+/// An in-memory object store. Clones share the objects, faults, hook and counters.
 #[derive(Clone, Default)]
 pub struct MemoryObjects {
     contents: Arc<Mutex<BTreeMap<String, Bytes>>>,
@@ -29,33 +29,33 @@ pub enum Method {
     Delete,
 }
 
-/// How often requests fail: each fault happens once in this many requests on average, and never with 0.
+/// Fault rates. Each fault occurs once in this many requests on average, or never if its rate is 0.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Faults {
-    /// The store answers 503, and does nothing.
+    /// The store responds with 503 and does nothing.
     pub busy: u64,
-    /// A PUT or DELETE happens, but its answer is lost.
-    pub lost_answer: u64,
-    /// A GET succeeds, but the end of its body is missing.
+    /// A PUT or DELETE takes effect, but its response is lost.
+    pub lost_response: u64,
+    /// A GET succeeds, but its body is truncated.
     pub short_body: u64,
-    /// A GET succeeds, but a bit of its body is wrong.
+    /// A GET succeeds, but one bit in its body is flipped.
     pub wrong_body: u64,
 }
 
-/// What a store was asked for.
+/// The request counters of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// PUT requests, with those that failed.
+pub struct RequestCounts {
+    /// PUT requests, including failed ones.
     pub puts: u64,
-    /// GET requests, with those that failed.
+    /// GET requests, including failed ones.
     pub gets: u64,
-    /// DELETE requests, with those that failed.
+    /// DELETE requests, including failed ones.
     pub deletes: u64,
-    /// The bodies that the store has stored.
+    /// The total size of the bodies stored.
     pub put_bytes: u64,
-    /// The bodies that the store has returned.
-    pub got_bytes: u64,
-    /// Requests that [`Faults`] have hit.
+    /// The total size of the bodies returned.
+    pub get_bytes: u64,
+    /// The number of injected [`Faults`].
     pub faults: u64,
 }
 
@@ -64,9 +64,9 @@ type Hook = Arc<dyn Fn(Method, &str) -> Result<()> + Send + Sync>;
 #[derive(Default)]
 struct Client {
     faults: Option<(Random, Faults)>,
-    is_away: bool,
+    is_unreachable: bool,
     hook: Option<Hook>,
-    counts: Counts,
+    counts: RequestCounts,
 }
 
 impl MemoryObjects {
@@ -75,28 +75,29 @@ impl MemoryObjects {
         Self::default()
     }
 
-    /// Returns another way to the same objects, with faults, a hook and counts of its own.
+    /// Returns another client for the same objects, with its own faults, hook and counters.
     pub fn other_client(&self) -> Self {
         Self { contents: Arc::clone(&self.contents), client: Arc::default() }
     }
 
-    /// Returns a new store with the objects that this one has now. Bodies are shared, so this is cheap.
+    /// Returns a new store that contains the objects currently in this one. Bodies are shared, so this is
+    /// cheap.
     pub fn snapshot(&self) -> Self {
         Self { contents: Arc::new(Mutex::new(self.contents.lock().clone())), client: Arc::default() }
     }
 
-    /// Makes requests fail from now on. `Faults::default()` ends that.
+    /// Starts injecting faults. Pass `Faults::default()` to stop.
     pub fn set_faults(&self, seed: u64, faults: Faults) {
         self.client.lock().faults = Some((Random::new(seed), faults));
     }
 
-    /// Makes all requests fail, or ends that.
-    pub fn set_away(&self, is_away: bool) {
-        self.client.lock().is_away = is_away;
+    /// Makes the store unreachable, so that all requests fail, or reachable again.
+    pub fn set_unreachable(&self, is_unreachable: bool) {
+        self.client.lock().is_unreachable = is_unreachable;
     }
 
-    /// Calls `hook` with the name of the object before each request. It may block, and use this store. If it
-    /// fails, so does the request, which then does nothing.
+    /// Calls `hook` with the method and object name before each request. The hook may block, and may use this
+    /// store. If it returns an error, the request fails and has no effect.
     pub fn set_hook(&self, hook: impl Fn(Method, &str) -> Result<()> + Send + Sync + 'static) {
         self.client.lock().hook = Some(Arc::new(hook));
     }
@@ -107,12 +108,12 @@ impl MemoryObjects {
     }
 
     /// Returns the counts so far.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> RequestCounts {
         self.client.lock().counts
     }
 
-    /// Returns the size of all objects.
-    pub fn held_bytes(&self) -> u64 {
+    /// Returns the total size of all objects.
+    pub fn stored_bytes(&self) -> u64 {
         self.contents.lock().values().map(|body| body.len() as u64).sum()
     }
 
@@ -121,31 +122,31 @@ impl MemoryObjects {
         self.contents.lock().keys().filter(|name| name.starts_with(prefix)).cloned().collect()
     }
 
-    /// Returns an object, without a request.
+    /// Returns an object directly, bypassing faults and counters.
     pub fn body(&self, name: &str) -> Option<Bytes> {
         self.contents.lock().get(name).cloned()
     }
 
-    /// Stores an object, without a request.
+    /// Stores an object directly, bypassing faults and counters.
     pub fn insert(&self, name: &str, body: Bytes) {
         self.contents.lock().insert(name.to_owned(), body);
     }
 
-    /// Loses an object, and returns it.
+    /// Removes and returns an object, to simulate data loss.
     pub fn remove(&self, name: &str) -> Option<Bytes> {
         self.contents.lock().remove(name)
     }
 
-    /// Changes a bit of an object, in the byte at `position` modulo its length.
+    /// Flips one bit of an object, in the byte at `position` modulo its length.
     ///
     /// # Panics
     /// If the object does not exist.
-    pub fn damage(&self, name: &str, position: u64) {
-        self.insert(name, damaged(&self.body(name).expect("the object exists"), position));
+    pub fn flip_bit_in(&self, name: &str, position: u64) {
+        self.insert(name, flip_bit(&self.body(name).expect("the object exists"), position));
     }
 
     /// Counts a request, and decides whether it is carried out.
-    fn begin(&self, method: Method, name: &str) -> Result<()> {
+    fn begin_request(&self, method: Method, name: &str) -> Result<()> {
         let hook = self.client.lock().hook.clone();
         hook.map_or(Ok(()), |hook| hook(method, name))?;
         let mut client = self.client.lock();
@@ -154,38 +155,38 @@ impl MemoryObjects {
             Method::Get => client.counts.gets += 1,
             Method::Delete => client.counts.deletes += 1,
         }
-        if client.is_away {
+        if client.is_unreachable {
             return Err(Error::unavailable("the object store cannot be reached"));
         }
         match client.fault(|faults| faults.busy) {
-            Some(_) => Err(Error::unavailable("the object store answers 503")),
+            Some(_) => Err(Error::unavailable("the object store responded with 503")),
             None => Ok(()),
         }
     }
 
-    /// Answers a request that has changed an object.
-    fn answer(&self) -> Result<()> {
-        match self.client.lock().fault(|faults| faults.lost_answer) {
-            Some(_) => Err(Error::unavailable("the answer of the object store was lost")),
+    /// Completes a request that has modified an object, possibly losing its response.
+    fn finish_request(&self) -> Result<()> {
+        match self.client.lock().fault(|faults| faults.lost_response) {
+            Some(_) => Err(Error::unavailable("the object store's response was lost")),
             None => Ok(()),
         }
     }
 }
 
-impl Objects for MemoryObjects {
+impl ObjectStore for MemoryObjects {
     fn put(&self, name: &str, body: Bytes) -> Result<()> {
-        self.begin(Method::Put, name)?;
+        self.begin_request(Method::Put, name)?;
         self.client.lock().counts.put_bytes += body.len() as u64;
         self.insert(name, body);
-        self.answer()
+        self.finish_request()
     }
 
-    /// A range ends where the object does, as with S3.
+    /// As in S3, a range is truncated at the end of the object.
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
-        self.begin(Method::Get, name)?;
+        self.begin_request(Method::Get, name)?;
         let Some(mut body) = self.body(name) else { return Ok(None) };
         if let Some(range) = range {
-            assert!(!range.is_empty(), "an empty range of {name}");
+            assert!(!range.is_empty(), "empty range requested for {name}");
             let length = body.len() as u64;
             body = body.slice(range.start.min(length) as usize..range.end.min(length) as usize);
         }
@@ -193,24 +194,25 @@ impl Objects for MemoryObjects {
         if let Some(number) = client.fault(|faults| faults.short_body) {
             body.truncate(number as usize % body.len().max(1));
         } else if let Some(number) = client.fault(|faults| faults.wrong_body) {
-            body = damaged(&body, number);
+            body = flip_bit(&body, number);
         }
-        client.counts.got_bytes += body.len() as u64;
+        client.counts.get_bytes += body.len() as u64;
         Ok(Some(body))
     }
 
     fn delete(&self, name: &str) -> Result<()> {
-        self.begin(Method::Delete, name)?;
+        self.begin_request(Method::Delete, name)?;
         self.remove(name);
-        self.answer()
+        self.finish_request()
     }
 }
 
 impl Client {
-    /// Returns a random number if the fault that `rate` selects happens now.
+    /// Decides whether the fault that `rate` selects occurs for this request. If so, returns a random number,
+    /// such as for choosing the byte to damage.
     fn fault(&mut self, rate: fn(&Faults) -> u64) -> Option<u64> {
         let (random, faults) = self.faults.as_mut()?;
-        if rate(faults) == 0 || !random.once_in(rate(faults)) {
+        if rate(faults) == 0 || !random.one_in(rate(faults)) {
             return None;
         }
         self.counts.faults += 1;
@@ -218,7 +220,7 @@ impl Client {
     }
 }
 
-fn damaged(body: &[u8], position: u64) -> Bytes {
+fn flip_bit(body: &[u8], position: u64) -> Bytes {
     let mut bytes = body.to_vec();
     if let Some(byte) = bytes.get_mut(position as usize % body.len().max(1)) {
         *byte ^= 1;

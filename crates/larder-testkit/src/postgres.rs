@@ -1,5 +1,5 @@
-//! A real PostgreSQL server in a temporary folder, which a test can kill, pause and replace by its standby.
-//! Its processes and its folder go away with the value, and also if the test is killed.
+//! A real PostgreSQL server in a temporary folder, which a test can kill, pause or fail over to a standby.
+//! Its processes and folder are cleaned up on drop, and also if the test is killed.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -10,15 +10,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-/// The port of the next server of this process. The kernel gives no such port to a client.
+/// The port for this process's next server. It is outside the kernel's ephemeral port range.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(15_432);
-/// Maximum time for a server to start, to end, or to change its role.
-const CHANGE_WAIT: Duration = Duration::from_secs(120);
+/// The timeout for a server to start, exit or change its role.
+const STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The user `larder` needs no password, and all others do.
-const ACCESS: &str = "local all all trust\nlocal replication all trust\nhost all larder all trust\n\
+const PG_HBA_CONF: &str = "local all all trust\nlocal replication all trust\nhost all larder all trust\n\
                       host replication larder all trust\nhost all all all scram-sha-256\n";
-/// Waits until the test closes its input, and then removes all that works in the folder `$0`.
-const CLEAN_UP: &str = "read _; for round in 1 2; do \
+/// A script that waits until the test closes its input, then kills every process working in the folder `$0`
+/// and removes the folder.
+const CLEANUP_SCRIPT: &str = "read _; for round in 1 2; do \
                         kill -9 $(find /proc/[0-9]*/cwd -maxdepth 0 -lname \"$0/*\" | cut -d/ -f3); done; \
                         rm -rf \"$0\"";
 
@@ -27,12 +28,13 @@ const CLEAN_UP: &str = "read _; for round in 1 2; do \
 pub struct Machine {
     /// The address on which it listens.
     pub address: IpAddr,
-    /// A command that runs its arguments there, such as `nsenter --net=FILE`; empty for this machine.
+    /// A command prefix for running processes on that machine, such as `nsenter --net=FILE`. Empty for the
+    /// local machine.
     pub launcher: Vec<String>,
 }
 
 impl Default for Machine {
-    /// Returns this machine, with a loopback address that no other process takes.
+    /// Returns the local machine, with a loopback address that is unique to this process.
     fn default() -> Self {
         let [_, high, middle, low] = std::process::id().to_be_bytes();
         Self { address: Ipv4Addr::new(127, 128 | high, middle, low).into(), launcher: Vec::new() }
@@ -41,7 +43,7 @@ impl Default for Machine {
 
 /// A server with the user `larder` and the database `postgres`. All methods panic if they fail.
 pub struct Postgres {
-    programs: PathBuf,
+    bin_dir: PathBuf,
     folder: PathBuf,
     machine: Machine,
     port: u16,
@@ -55,34 +57,38 @@ impl Postgres {
         Self::start_on(Machine::default())
     }
 
-    /// Does the same on `machine`.
+    /// Starts a new server on `machine`. Returns `None` if PostgreSQL is not installed.
     pub fn start_on(machine: Machine) -> Option<Self> {
-        let mut new = Self::without_data(programs()?, machine);
+        let mut postgres = Self::without_data(bin_dir()?, machine);
         let options = ["-U", "larder", "-A", "trust", "--no-locale", "--no-sync", "-D"];
-        output(as_user(&[], new.programs.join("initdb")).args(options).arg(new.data()));
-        fs::write(new.data().join("pg_hba.conf"), ACCESS).expect("the file is written");
-        // A killed process loses nothing that it has written. `ALTER SYSTEM` can change these.
+        output(
+            unprivileged_command(&[], postgres.bin_dir.join("initdb")).args(options).arg(postgres.data_dir()),
+        );
+        fs::write(postgres.data_dir().join("pg_hba.conf"), PG_HBA_CONF).expect("the file is written");
+        // fsync is unnecessary, because killing a process loses nothing that it has written. `ALTER SYSTEM`
+        // can override these settings.
         let settings = "fsync = off\nshared_buffers = 32MB\n";
-        fs::write(new.data().join("postgresql.auto.conf"), settings).expect("the file is written");
-        new.restart();
-        Some(new)
+        fs::write(postgres.data_dir().join("postgresql.auto.conf"), settings).expect("the file is written");
+        postgres.restart();
+        Some(postgres)
     }
 
-    /// Starts a standby. From now on, each commit of this server waits for it.
+    /// Starts a synchronous standby. From then on, every commit on this server waits for it.
     pub fn start_standby(&self, machine: Machine) -> Self {
-        let mut standby = Self::without_data(self.programs.clone(), machine);
+        let mut standby = Self::without_data(self.bin_dir.clone(), machine);
         standby.follow(self);
         standby
     }
 
-    fn without_data(programs: PathBuf, machine: Machine) -> Self {
-        let folder = output(as_user(&[], "mktemp").args(["-d", "/tmp/larder-postgres-XXXXXXXX"]));
-        let mut cleaner = as_user(&[], "sh");
-        cleaner.args(["-c", CLEAN_UP, &folder]).process_group(0);
+    fn without_data(bin_dir: PathBuf, machine: Machine) -> Self {
+        let folder =
+            output(unprivileged_command(&[], "mktemp").args(["-d", "/tmp/larder-postgres-XXXXXXXX"]));
+        let mut cleaner = unprivileged_command(&[], "sh");
+        cleaner.args(["-c", CLEANUP_SCRIPT, &folder]).process_group(0);
         cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let cleaner = cleaner.spawn().expect("the shell starts");
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
-        Self { programs, folder: folder.into(), machine, port, server: None, cleaner }
+        Self { bin_dir, folder: folder.into(), machine, port, server: None, cleaner }
     }
 
     /// Returns the address on which the server listens.
@@ -95,13 +101,13 @@ impl Postgres {
         format!("postgres://larder@{}/postgres", self.address())
     }
 
-    /// Returns a URL that names this server and `other`.
+    /// Returns a connection URL that lists both this server and `other`.
     pub fn url_with(&self, other: &Self) -> String {
         format!("postgres://larder@{},{}/postgres", self.address(), other.address())
     }
 
     /// Returns the data directory of the server.
-    pub fn data(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.folder.join("data")
     }
 
@@ -110,9 +116,9 @@ impl Postgres {
         output(self.client("psql").args(["-XAtq", "-d", "postgres", "-c", statements]))
     }
 
-    /// Waits until `question` has the answer true.
-    pub fn wait_for(&self, question: &str) {
-        self.wait(question, || self.sql(question) == "t");
+    /// Waits until the SQL query `query` returns true.
+    pub fn wait_for(&self, query: &str) {
+        self.wait(query, || self.sql(query) == "t");
     }
 
     /// Changes a setting, which takes effect a moment later.
@@ -121,42 +127,44 @@ impl Postgres {
         self.sql("SELECT pg_reload_conf()");
     }
 
-    /// Kills all processes of the server, if it runs.
+    /// Kills all of the server's processes, if it is running.
     pub fn kill(&mut self) {
         let processes = self.signal("KILL");
         if let Some(mut server) = self.server.take() {
             server.wait().expect("the server is a child");
         }
-        let has_ended = |process: &u32| status(*process).is_none_or(|status| status.starts_with('Z'));
-        self.wait("the end", || processes.iter().all(has_ended));
+        let has_exited = |process: &u32| proc_stat(*process).is_none_or(|stat| stat.starts_with('Z'));
+        self.wait("exit", || processes.iter().all(has_exited));
     }
 
-    /// Kills the server if it runs, starts it, and waits until it accepts connections.
+    /// Kills the server if it is running, starts it, and waits until it accepts connections.
     pub fn restart(&mut self) {
         self.kill();
         let log = fs::File::options().create(true).append(true).open(self.folder.join("log"));
-        let mut server = as_user(&self.machine.launcher, self.programs.join("postgres"));
-        server.arg("-D").arg(self.data()).arg("-k").arg(&self.folder);
+        let mut server = unprivileged_command(&self.machine.launcher, self.bin_dir.join("postgres"));
+        server.arg("-D").arg(self.data_dir()).arg("-k").arg(&self.folder);
         server.args(["-h", &self.machine.address.to_string(), "-p", &self.port.to_string()]);
-        // Shared memory in files goes with the folder.
+        // Keep shared memory in files, so that it is removed along with the folder.
         server.arg("--dynamic_shared_memory_type=mmap");
         server.args(["--wal_retrieve_retry_interval=200ms", "--wal_keep_size=256MB"]);
         server.stdout(Stdio::null()).stderr(log.expect("the log is opened"));
         self.server = Some(server.spawn().expect("the server starts"));
-        self.wait("the start", || self.client("pg_isready").output().is_ok_and(|ran| ran.status.success()));
+        self.wait("startup", || {
+            self.client("pg_isready").output().is_ok_and(|result| result.status.success())
+        });
     }
 
-    /// Stops all processes of the server. Their connections stay open.
+    /// Pauses all of the server's processes. Their connections stay open.
     pub fn pause(&self) {
         self.signal("STOP");
     }
 
-    /// Lets them continue.
+    /// Resumes a paused server.
     pub fn resume(&self) {
         self.signal("CONT");
     }
 
-    /// Makes this standby a primary, whose commits wait for no other server.
+    /// Promotes this standby to a primary whose commits do not wait for any other server.
     pub fn promote(&self) {
         self.set("synchronous_standby_names", "");
         assert_eq!(self.sql("SELECT pg_promote()"), "t");
@@ -165,13 +173,16 @@ impl Postgres {
     /// Drops the data of this server, and makes it the synchronous standby of `primary`.
     pub fn follow(&mut self, primary: &Self) {
         self.kill();
-        // A new server has none.
-        let _ = fs::remove_dir_all(self.data());
+        // A new server has no data directory yet.
+        let _ = fs::remove_dir_all(self.data_dir());
         output(
-            primary.client("pg_basebackup").args(["-c", "fast", "--no-sync", "-R", "-D"]).arg(self.data()),
+            primary
+                .client("pg_basebackup")
+                .args(["-c", "fast", "--no-sync", "-R", "-D"])
+                .arg(self.data_dir()),
         );
         let source = format!("host={} port={} user=larder", primary.machine.address, primary.port);
-        let settings = self.data().join("postgresql.auto.conf");
+        let settings = self.data_dir().join("postgresql.auto.conf");
         let copied = fs::read_to_string(&settings).expect("the file is read");
         fs::write(settings, format!("{copied}primary_conninfo = '{source}'\n")).expect("the file is written");
         self.restart();
@@ -180,33 +191,38 @@ impl Postgres {
     }
 
     fn client(&self, program: &str) -> Command {
-        let mut client = as_user(&[], self.programs.join(program));
+        let mut client = unprivileged_command(&[], self.bin_dir.join(program));
         client.arg("-h").arg(&self.folder).args(["-U", "larder", "-p", &self.port.to_string()]);
         client
     }
 
-    /// Sends a signal to all processes of the server, and returns them. Each has a process group of its own.
+    /// Sends a signal to all of the server's processes, and returns their IDs. They must be signaled
+    /// individually, because each has its own process group.
     fn signal(&self, name: &str) -> Vec<u32> {
         let Some(server) = self.server.as_ref().map(Child::id) else { return Vec::new() };
-        // It starts no further ones.
-        send("STOP", &[server]);
+        // Stop the main process first, so that it cannot fork more children.
+        send_signal("STOP", &[server]);
         let parent = server.to_string();
-        let all = fs::read_dir("/proc").expect("processes are listed").flatten();
-        let all = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let mut processes: Vec<u32> = all
-            .filter(|id| status(*id).is_some_and(|line| line.split(' ').nth(1) == Some(&parent)))
+        let process_ids = fs::read_dir("/proc").expect("processes are listed").flatten();
+        let process_ids = process_ids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let mut processes: Vec<u32> = process_ids
+            .filter(|id| proc_stat(*id).is_some_and(|line| line.split(' ').nth(1) == Some(&parent)))
             .collect();
         processes.push(server);
-        send(name, &processes);
+        send_signal(name, &processes);
         processes
     }
 
-    #[expect(clippy::disallowed_methods, reason = "another process sends no event")]
-    fn wait(&self, what: &str, is_done: impl Fn() -> bool) {
+    #[expect(clippy::disallowed_methods, reason = "there is no event to wait for from another process")]
+    fn wait(&self, description: &str, is_done: impl Fn() -> bool) {
         let started = Instant::now();
         while !is_done() {
             let log = || fs::read_to_string(self.folder.join("log")).unwrap_or_default();
-            assert!(started.elapsed() < CHANGE_WAIT, "PostgreSQL: waited too long for {what}:\n{}", log());
+            assert!(
+                started.elapsed() < STATE_CHANGE_TIMEOUT,
+                "PostgreSQL: timed out waiting for {description}:\n{}",
+                log()
+            );
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -214,26 +230,26 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // At this signal, the server ends at once, but frees its shared memory.
+        // SIGQUIT makes the server exit immediately, but still free its shared memory.
         self.signal("QUIT");
         self.signal("CONT");
         let _ = self.server.as_mut().map(Child::wait);
-        // This closes its input.
+        // Waiting closes the script's input, which triggers the cleanup.
         let _ = self.cleaner.wait();
     }
 }
 
-/// Returns the folder with the programs of the newest installed PostgreSQL.
-pub fn programs() -> Option<PathBuf> {
+/// Returns the folder with the binaries of the newest installed PostgreSQL.
+pub fn bin_dir() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten().map(|entry| entry.path().join("bin"));
-    versions.filter(|programs| programs.join("initdb").exists()).max()
+    versions.filter(|bin_dir| bin_dir.join("initdb").exists()).max()
 }
 
-/// Returns a command that does not run as root, which PostgreSQL refuses.
-fn as_user(launcher: &[String], program: impl AsRef<Path>) -> Command {
+/// Returns a command that drops root privileges if necessary, because PostgreSQL refuses to run as root.
+fn unprivileged_command(launcher: &[String], program: impl AsRef<Path>) -> Command {
     let mut command = Command::new("env");
     command.arg("LC_ALL=C").args(launcher).current_dir("/").stdin(Stdio::null());
-    if fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0) {
+    if fs::metadata("/proc/self").is_ok_and(|metadata| metadata.uid() == 0) {
         command.args(["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]);
     }
     command.arg(program.as_ref());
@@ -241,20 +257,20 @@ fn as_user(launcher: &[String], program: impl AsRef<Path>) -> Command {
 }
 
 fn output(command: &mut Command) -> String {
-    let ran = command.output().expect("the program starts");
-    assert!(ran.status.success(), "{command:?}: {}", String::from_utf8_lossy(&ran.stderr));
-    String::from_utf8_lossy(&ran.stdout).trim().to_owned()
+    let result = command.output().expect("the process starts");
+    assert!(result.status.success(), "{command:?}: {}", String::from_utf8_lossy(&result.stderr));
+    String::from_utf8_lossy(&result.stdout).trim().to_owned()
 }
 
-fn send(signal: &str, processes: &[u32]) {
+fn send_signal(signal: &str, processes: &[u32]) {
     let mut kill = Command::new("sh");
     kill.args(["-c", "kill -s $0 \"$@\"", signal]).args(processes.iter().map(u32::to_string));
-    // Some may have ended.
+    // Ignore the exit status, because some processes may already have exited.
     kill.output().expect("the shell starts");
 }
 
-/// Returns the state of a process, its parent, and more. Source: proc_pid_stat(5).
-fn status(process: u32) -> Option<String> {
+/// Returns the fields of a process's stat line, starting with its state and its parent. See proc_pid_stat(5).
+fn proc_stat(process: u32) -> Option<String> {
     let line = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     Some(line.rsplit_once(") ")?.1.to_owned())
 }

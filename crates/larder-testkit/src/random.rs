@@ -30,17 +30,17 @@ impl Random {
         self.next() % bound.max(1)
     }
 
-    /// Returns true once in `times` on average.
-    pub fn once_in(&mut self, times: u64) -> bool {
+    /// Returns true with a probability of one in `times`.
+    pub fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }
 
-    /// Returns one of `all`, which must not be empty.
-    pub fn one_of<'a, T>(&mut self, all: &'a [T]) -> &'a T {
-        &all[self.below(all.len() as u64) as usize]
+    /// Returns one of `items`, which must not be empty.
+    pub fn choose<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
     }
 
-    /// Returns bytes that do not compress and that occur nowhere else.
+    /// Returns `length` unique, incompressible bytes.
     pub fn bytes(&mut self, length: usize) -> Vec<u8> {
         // BLAKE3 is written in assembly, so this is fast without optimization.
         let mut bytes = vec![0; length];

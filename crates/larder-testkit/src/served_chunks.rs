@@ -1,24 +1,24 @@
-//! The chunks of a server in the test process. A test decides when they are sent.
+//! The chunks of the in-process test server. A test controls when they are sent.
 
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, Result};
-use larder_protocol::{Cancel, ChunkCallback};
+use larder_device_proto::{Cancel, ChunkCallback};
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;
 use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-/// How often a call that is held back checks whether it was cancelled.
-const LOOK: Duration = Duration::from_millis(10);
+/// How often a call that is being held back checks whether it was canceled.
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns the error for each call that fails.
+/// A callback that runs for each call, and makes it fail by returning an error.
 pub type ChunkFault = Box<dyn FnMut() -> Result<()> + Send>;
 
-/// Chunks that can be held back.
+/// A set of chunks whose delivery can be held back.
 #[derive(Default)]
 pub struct ServedChunks {
-    /// Decides which calls fail as a whole; `None` if all work.
+    /// Decides which calls fail as a whole. If `None`, no call fails.
     pub fault: Mutex<Option<ChunkFault>>,
     state: Mutex<State>,
     changed: Condvar,
@@ -27,11 +27,11 @@ pub struct ServedChunks {
 #[derive(Default)]
 struct State {
     bodies: HashMap<ChunkId, Bytes>,
-    /// Chunks that are not sent for now.
-    held: Vec<ChunkId>,
+    /// Chunks that are held back until they are released.
+    held_back: Vec<ChunkId>,
     calls: Vec<Vec<ChunkId>>,
     sent: usize,
-    ended: bool,
+    is_shut_down: bool,
 }
 
 impl ServedChunks {
@@ -42,28 +42,28 @@ impl ServedChunks {
         id
     }
 
-    /// Loses a chunk, and returns it.
+    /// Removes and returns a chunk, to simulate data loss.
     pub fn lose(&self, id: &ChunkId) -> Option<Bytes> {
         self.state.lock().bodies.remove(id)
     }
 
-    /// Returns true if it has a chunk.
+    /// Returns true if the chunk is present.
     pub fn has(&self, id: &ChunkId) -> bool {
         self.state.lock().bodies.contains_key(id)
     }
 
-    /// Does not send these chunks until [`ServedChunks::release`].
+    /// Holds these chunks back until [`ServedChunks::release`] is called.
     pub fn hold(&self, ids: &[ChunkId]) {
-        self.state.lock().held.extend_from_slice(ids);
+        self.state.lock().held_back.extend_from_slice(ids);
     }
 
     /// Sends all chunks that are held back.
     pub fn release(&self) {
-        self.state.lock().held.clear();
+        self.state.lock().held_back.clear();
         self.changed.notify_all();
     }
 
-    /// Returns the chunks of each call so far.
+    /// Returns the chunk IDs requested by each call so far.
     pub fn calls(&self) -> Vec<Vec<ChunkId>> {
         self.state.lock().calls.clone()
     }
@@ -73,32 +73,32 @@ impl ServedChunks {
         self.state.lock().sent
     }
 
-    /// Ends all calls.
-    pub(crate) fn end(&self) {
-        self.state.lock().ended = true;
+    /// Cancels all current and future calls.
+    pub(crate) fn shut_down(&self) {
+        self.state.lock().is_shut_down = true;
         self.changed.notify_all();
     }
 
-    /// Carries out a call of [`Origin::chunks`](larder_protocol::Origin::chunks).
-    pub(crate) fn send(&self, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
+    /// Implements [`Origin::chunks`](larder_device_proto::Origin::chunks).
+    pub(crate) fn send(&self, ids: &[ChunkId], cancel: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
         self.state.lock().calls.push(ids.to_vec());
         self.fault.lock().as_mut().map_or(Ok(()), |fault| fault())?;
         let is_cancelled = || {
             let cancelled = pin!(cancel.cancelled());
             cancelled.poll(&mut Context::from_waker(Waker::noop())).is_ready()
         };
-        for (at, id) in ids.iter().enumerate() {
+        for (index, id) in ids.iter().enumerate() {
             let mut state = self.state.lock();
-            while state.held.contains(id) && !state.ended && !is_cancelled() {
-                self.changed.wait_for(&mut state, LOOK);
+            while state.held_back.contains(id) && !state.is_shut_down && !is_cancelled() {
+                self.changed.wait_for(&mut state, CANCEL_POLL_INTERVAL);
             }
-            if state.ended || is_cancelled() {
-                return Err(Error::unavailable("the call was cancelled"));
+            if state.is_shut_down || is_cancelled() {
+                return Err(Error::unavailable("the call was canceled"));
             }
             state.sent += 1;
             let body = state.bodies.get(id).cloned();
             drop(state);
-            arrived(at, body)?;
+            on_chunk(index, body)?;
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ pub fn scaled(size: u64) -> u64 {
     size * number("LARDER_TEST_SCALE").unwrap_or(1).max(1)
 }
 
-/// Returns true if `LARDER_TEST_SCALE` is above 1. For inputs that come in only two sizes.
+/// Returns true if `LARDER_TEST_SCALE` is above 1. Use this for inputs that come in only two sizes.
 pub fn is_scaled_up() -> bool {
     scaled(1) > 1
 }
@@ -49,7 +49,7 @@ pub fn property_config(cases: u32) -> Config {
     Config {
         cases: u32::try_from(scaled(cases.into())).unwrap_or(u32::MAX),
         rng_seed: RngSeed::Fixed(seed()),
-        // The seed repeats a failure. Cases worth keeping become ordinary tests.
+        // The seed is enough to reproduce a failure. Cases worth keeping become ordinary tests.
         failure_persistence: None,
         ..Config::default()
     }

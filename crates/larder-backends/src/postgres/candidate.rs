@@ -1,9 +1,10 @@
-//! A server that may become the owner of a drive. It takes over only when the lease of the owner has ended:
-//! the owner has released the drive, or is known to be dead, or has not changed its row for long enough. That
-//! time is measured here, from the answer that first showed the row.
+//! A server that may become the primary of a drive. It takes over only once the current primary's lease is
+//! over, which means that the primary has released the drive, is known to be dead, or has not updated its row
+//! for long enough. That time is measured on this machine, starting from the response that first showed the
+//! row.
 
-use super::connection::{Connection, Database, Driver, SHORT_WAIT, Values};
-use super::ownership::{LeaseTimes, Ownership, TakeOver, boot_time};
+use super::connection::{Connection, Database, Driver, Params, SHORT_TIMEOUT};
+use super::primary_lease::{LeaseTimes, PrimaryLease, Takeover, boot_time};
 use super::url::PostgresUrl;
 use larder_core::{Error, Result};
 use std::sync::Arc;
@@ -11,12 +12,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::Row;
 
-/// The version of the tables that this release knows. A later release may add to them while earlier ones
-/// run. It raises `oldest` in `larder_schema` only if they must stop.
-const VERSION: i32 = 1;
+/// The schema version that this release supports. A later release may extend the schema while earlier
+/// releases are running, and raises `oldest` in `larder_schema` only if they must stop.
+const SCHEMA_VERSION: i32 = 1;
 const HAS_TABLES: &str = "SELECT to_regclass('larder_schema') IS NOT NULL";
-/// The lock lets two servers start at once. Bodies are sealed, so they cannot be compressed.
-const MAKE_TABLES: &str = "DO $$ BEGIN
+/// Creates the tables. The advisory lock makes it safe for two servers to start at once. Compression is
+/// disabled for the `body` column, because encrypted data does not compress.
+const CREATE_TABLES: &str = "DO $$ BEGIN
     PERFORM pg_advisory_xact_lock(4918);
     CREATE TABLE IF NOT EXISTS larder_schema AS SELECT 1 AS version, 1 AS oldest;
     CREATE TABLE IF NOT EXISTS larder_drives (
@@ -33,63 +35,66 @@ const MAKE_TABLES: &str = "DO $$ BEGIN
         ALTER TABLE larder_tail ALTER body SET STORAGE EXTERNAL;
     END IF;
 END $$";
-const OLDEST: &str = "SELECT max(oldest) FROM larder_schema";
+const OLDEST_SUPPORTED_VERSION: &str = "SELECT max(oldest) FROM larder_schema";
 const ADD_DRIVE: &str = "INSERT INTO larder_drives (name) VALUES ($1) ON CONFLICT DO NOTHING";
 const READ_DRIVE: &str =
     "SELECT mark, generation, token, host, seat, beat, stop FROM larder_drives WHERE name = $1";
-/// Succeeds if the row is as it was seen, and again if the first answer was lost.
+/// Makes this server the primary, provided that the drive's row is unchanged since it was read. The statement
+/// is idempotent, so it can be retried if the response is lost.
 const TAKE_OVER: &str = "UPDATE larder_drives
     SET generation = $4, token = $5, mark = $6, host = $7, seat = $8, beat = beat + 1
     WHERE name = $1 AND (token = $2 AND beat = $3 OR token = $5) RETURNING id, stop";
 
-/// Describes a server that wants to own a drive.
+/// Describes a server that wants to become the primary of a drive.
 #[derive(Clone, Debug)]
-pub struct Applicant {
-    /// The name of its machine, for people.
+pub struct ServerIdentity {
+    /// The server's host name, for display.
     pub host: String,
-    /// Stands for its copy and its keys, without revealing them. All servers of a drive have the same.
-    pub mark: String,
-    /// Names something that only one living process can hold, such as a locked file during one boot. An
-    /// owner with the same seat is dead, so its lease need not be waited for.
-    pub seat: String,
-    /// The same for all servers of a drive.
+    /// A fingerprint of the server's backup and keys that does not reveal them. It must be the same on all
+    /// servers of a drive.
+    pub fingerprint: String,
+    /// Identifies this server's instance lock, which is something that only one live process can hold, such
+    /// as a locked file within one boot. If the recorded primary has the same value, that process must be
+    /// dead, so there is no need to wait for its lease to expire.
+    pub instance_lock: String,
+    /// The lease timing, which must be the same on all servers of a drive.
     pub times: LeaseTimes,
 }
 
-/// What a database says about the owner of a drive.
+/// The state of a drive's primary, according to the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnerState {
-    /// The machine of the last owner; empty if there was none.
+pub struct PrimaryState {
+    /// The host name of the most recent primary, or empty if there has never been one.
     pub host: String,
-    /// True if its lease has ended.
+    /// True if there is no primary with a valid lease.
     pub is_vacant: bool,
-    /// True once an owner has stored the drive in its copy.
-    pub has_copy: bool,
+    /// True once a primary has stored the drive in its backup.
+    pub has_backup: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
 struct DriveRow {
-    generation: i64,
-    /// Empty once the owner has released the drive.
+    epoch: i64,
+    /// Empty once the primary has released the drive.
     token: String,
-    /// Counts the renewals of leases.
-    beat: i64,
+    /// A heartbeat counter, incremented by each lease renewal.
+    heartbeat: i64,
 }
 
-/// A row, and since when it is known.
-struct SeenRow {
+/// A row, and the time at which it was first seen in this state.
+struct ObservedRow {
     row: DriveRow,
     since: Duration,
     is_vacant: bool,
 }
 
-/// Watches the owner of a drive, and takes over from it. All calls block.
+/// Watches a drive's primary and takes over when its lease expires. All calls block.
 pub struct Candidate {
     driver: Arc<Driver>,
     database: Arc<Database>,
     connection: Arc<Connection>,
-    applicant: Applicant,
-    last: Option<SeenRow>,
+    identity: ServerIdentity,
+    last_observed: Option<ObservedRow>,
 }
 
 impl Candidate {
@@ -97,100 +102,120 @@ impl Candidate {
     ///
     /// # Errors
     /// `Invalid` if the file with the trusted certificates cannot be read.
-    pub fn new(url: &PostgresUrl, applicant: Applicant) -> Result<Self> {
+    pub fn new(url: &PostgresUrl, identity: ServerIdentity) -> Result<Self> {
         let database = Arc::new(Database::new(url)?);
         let connection = Arc::new(Connection::new(&database));
-        Ok(Self { driver: Arc::new(Driver::new()?), database, connection, applicant, last: None })
+        Ok(Self { driver: Arc::new(Driver::new()?), database, connection, identity, last_observed: None })
     }
 
-    /// Reads who owns the drive. The first use of a database makes its tables. After a failure, the wait for
-    /// a silent owner begins again: the owner could not reach the database either, or that was set back.
+    /// Polls the state of the drive's primary, creating the tables on first use of a database. After a failed
+    /// poll, the wait for the primary's lease to expire starts over, because the primary may have been unable
+    /// to reach the database too, or the database may have been rolled back.
     ///
     /// # Errors
-    /// `Unavailable` if the database is away; `Denied` if it refuses the user; `Invalid` if the drive has
-    /// another mark; `Unsupported` if the tables need a later release.
-    pub fn watch(&mut self) -> Result<OwnerState> {
-        let last = self.last.take();
+    /// `Unavailable` if the database is unreachable; `Denied` if it rejects the user; `Invalid` if the drive
+    /// has a different [`ServerIdentity::fingerprint`]; `Unsupported` if the schema requires a newer release.
+    pub fn poll(&mut self) -> Result<PrimaryState> {
+        let last_observed = self.last_observed.take();
         let connection = self.connection.clone();
         let name = self.database.url.name.clone();
-        let is_first = last.is_none();
-        let found = self.driver.run(async move {
+        let is_first = last_observed.is_none();
+        let drive = self.driver.run(async move {
             if is_first {
-                prepare(&connection).await?;
+                ensure_schema(&connection).await?;
             }
-            if let Some(row) = connection.query(READ_DRIVE, &[&name], SHORT_WAIT).await?.pop() {
+            if let Some(row) = connection.query(READ_DRIVE, &[&name], SHORT_TIMEOUT).await?.pop() {
                 return Ok(row);
             }
-            connection.query(ADD_DRIVE, &[&name], SHORT_WAIT).await?;
-            one(&connection, READ_DRIVE, &[&name]).await
+            connection.query(ADD_DRIVE, &[&name], SHORT_TIMEOUT).await?;
+            query_one(&connection, READ_DRIVE, &[&name]).await
         })?;
-        let has_copy = found.get::<_, i64>("stop") > 0;
-        if has_copy && found.get::<_, &str>("mark") != self.applicant.mark {
-            let what = format!("{}: this drive has another copy, or other keys", self.database.url);
-            let advice = "give all its servers the same --copy and keys; another drive needs another ?name=";
-            return Err(Error::invalid(what).advise(advice));
+        let has_backup = drive.get::<_, i64>("stop") > 0;
+        if has_backup && drive.get::<_, &str>("mark") != self.identity.fingerprint {
+            let message =
+                format!("{}: this drive uses a different backup or different keys", self.database.url);
+            let hint =
+                "give all of its servers the same --backup and keys; a separate drive needs its own ?name=";
+            return Err(Error::invalid(message).with_hint(hint));
         }
         let row = DriveRow {
-            generation: found.get("generation"),
-            token: found.get("token"),
-            beat: found.get("beat"),
+            epoch: drive.get("generation"),
+            token: drive.get("token"),
+            heartbeat: drive.get("beat"),
         };
         let now = boot_time();
-        let since = last.filter(|last| last.row == row).map_or(now, |last| last.since);
+        let since = last_observed
+            .filter(|last_observed| last_observed.row == row)
+            .map_or(now, |last_observed| last_observed.since);
         let is_vacant = row.token.is_empty()
-            || found.get::<_, &str>("seat") == self.applicant.seat
-            || now - since >= self.applicant.times.take_over;
-        self.last = Some(SeenRow { row, since, is_vacant });
-        Ok(OwnerState { host: found.get("host"), is_vacant, has_copy })
+            || drive.get::<_, &str>("seat") == self.identity.instance_lock
+            || now - since >= self.identity.times.take_over_after;
+        self.last_observed = Some(ObservedRow { row, since, is_vacant });
+        Ok(PrimaryState { host: drive.get("host"), is_vacant, has_backup })
     }
 
-    /// Takes over, with a generation above that of the database and above `last_generation`. Returns `None`
-    /// unless the last [`Candidate::watch`] found the drive vacant, and it still is.
+    /// Becomes the primary, with an epoch greater than both the database's epoch and `last_epoch`.
+    /// Returns `None` unless the last [`Candidate::poll`] found the drive vacant and it still is.
     ///
     /// # Errors
-    /// `Unavailable` if the database is away; `Unsupported` if the tables need a later release.
-    pub fn take_over(&mut self, last_generation: u32, token: [u8; 16]) -> Result<Option<Ownership>> {
-        let Some(SeenRow { row, .. }) = self.last.take_if(|last| last.is_vacant) else { return Ok(None) };
-        let generation = u32::try_from(row.generation.max(last_generation.into()) + 1);
-        let generation = generation.map_err(|_| Error::unsupported("the drive has had too many owners"))?;
+    /// `Unavailable` if the database is unreachable; `Unsupported` if the schema requires a newer release.
+    pub fn take_over(&mut self, last_epoch: u32, token: [u8; 16]) -> Result<Option<PrimaryLease>> {
+        let Some(ObservedRow { row, .. }) =
+            self.last_observed.take_if(|last_observed| last_observed.is_vacant)
+        else {
+            return Ok(None);
+        };
+        let epoch = u32::try_from(row.epoch.max(last_epoch.into()) + 1);
+        let epoch = epoch.map_err(|_| Error::unsupported("the drive has run out of epochs"))?;
         let token = format!("{:032x}", u128::from_be_bytes(token));
         let connection = self.connection.clone();
         let name = self.database.url.name.clone();
-        let Applicant { host, mark, seat, times } = self.applicant.clone();
-        let taken = self.driver.run(async move {
-            prepare(&connection).await?;
-            let sent = boot_time();
-            let number = i64::from(generation);
-            let values: Values<'_> = &[&name, &row.token, &row.beat, &number, &token, &mark, &host, &seat];
-            let mut rows =
-                connection.repeat(TAKE_OVER, values, SHORT_WAIT, Instant::now() + times.give_up).await?;
-            Ok(rows.pop().map(|row| TakeOver {
+        let ServerIdentity { host, fingerprint, instance_lock, times } = self.identity.clone();
+        let takeover = self.driver.run(async move {
+            ensure_schema(&connection).await?;
+            let sent_at = boot_time();
+            let signed_epoch = i64::from(epoch);
+            let values: Params<'_> = &[
+                &name,
+                &row.token,
+                &row.heartbeat,
+                &signed_epoch,
+                &token,
+                &fingerprint,
+                &host,
+                &instance_lock,
+            ];
+            let mut rows = connection
+                .query_with_retry(TAKE_OVER, values, SHORT_TIMEOUT, Instant::now() + times.give_up_after)
+                .await?;
+            Ok(rows.pop().map(|row| Takeover {
                 id: row.get("id"),
-                generation,
+                epoch,
                 token,
-                stop: row.get("stop"),
-                sent,
+                initial_end: row.get("stop"),
+                sent_at,
                 times,
             }))
         })?;
-        Ok(taken.map(|taken| Ownership::begin(self.driver.clone(), &self.database, taken)))
+        Ok(takeover.map(|takeover| PrimaryLease::start(self.driver.clone(), &self.database, takeover)))
     }
 }
 
-/// Makes the tables if there are none, and checks that this release can use them.
-async fn prepare(connection: &Connection) -> Result<()> {
-    if !one(connection, HAS_TABLES, &[]).await?.get::<_, bool>(0) {
-        connection.query(MAKE_TABLES, &[], SHORT_WAIT).await?;
+/// Creates the tables if they do not exist, and checks that this release supports the schema.
+async fn ensure_schema(connection: &Connection) -> Result<()> {
+    if !query_one(connection, HAS_TABLES, &[]).await?.get::<_, bool>(0) {
+        connection.query(CREATE_TABLES, &[], SHORT_TIMEOUT).await?;
     }
-    if one(connection, OLDEST, &[]).await?.get::<_, Option<i32>>(0) > Some(VERSION) {
-        return Err(
-            Error::unsupported("the database needs a later release of Larder").advise("upgrade this server")
-        );
+    if query_one(connection, OLDEST_SUPPORTED_VERSION, &[]).await?.get::<_, Option<i32>>(0)
+        > Some(SCHEMA_VERSION)
+    {
+        return Err(Error::unsupported("the database needs a newer release of Larder")
+            .with_hint("upgrade this server"));
     }
     Ok(())
 }
 
-async fn one(connection: &Connection, sql: &'static str, values: Values<'_>) -> Result<Row> {
-    let row = connection.query(sql, values, SHORT_WAIT).await?.pop();
+async fn query_one(connection: &Connection, sql: &'static str, values: Params<'_>) -> Result<Row> {
+    let row = connection.query(sql, values, SHORT_TIMEOUT).await?.pop();
     row.ok_or_else(|| Error::unavailable("the drive was removed from its database"))
 }

@@ -1,5 +1,6 @@
-//! Runs statements at the host of a database that accepts writes. A statement that fails may have happened,
-//! and may even happen later. So each one must do no harm if it runs twice, or after the next one.
+//! Runs statements on whichever database host accepts writes. A statement that fails may still have taken
+//! effect, or may even take effect later. Every statement must therefore be safe to run twice, and safe to
+//! run after a statement that was issued later.
 
 use super::tls_stream::Connector;
 use super::url::PostgresUrl;
@@ -14,24 +15,26 @@ use tokio::time::{Instant, timeout};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Config, Row, Statement};
 
-/// Maximum time for one host to accept a connection.
-const CONNECT_WAIT: Duration = Duration::from_secs(2);
-/// Maximum time for a statement with few bytes. After one that hangs, there is time to renew a lease.
-pub(super) const SHORT_WAIT: Duration = Duration::from_secs(3);
-/// The pause before a statement is repeated.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Settings of each session, whatever the defaults of the database are. A commit waits for the disk and for
-/// the synchronous standby. The database notices by itself that a client has given up or is gone: such
-/// sessions would use up its connections, and might keep the lock on the row of a drive.
-const SESSION: &str = "SET synchronous_commit = on; SET default_transaction_isolation = 'read committed';
+/// The timeout for connecting to one host.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for a small statement. It is short enough that a lease can still be renewed after one
+/// statement hangs.
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay before a statement is retried.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Session settings that override the database's defaults. Commits wait for the disk and the synchronous
+/// standby. The timeouts let the database detect clients that have given up or disappeared, whose sessions
+/// would otherwise exhaust its connections and might hold the lock on a drive's row.
+const SESSION_SETTINGS: &str =
+    "SET synchronous_commit = on; SET default_transaction_isolation = 'read committed';
     SET client_min_messages = warning; SET lock_timeout = 3000; SET statement_timeout = 0;
     SET tcp_keepalives_idle = 4; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 4;
     SET tcp_user_timeout = 8000";
 
 /// The parameters of a statement.
-pub(super) type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
+pub(super) type Params<'a> = &'a [&'a (dyn ToSql + Sync)];
 
-/// The thread on which connections work. It may be used and dropped on any other thread.
+/// The runtime thread that drives the connections. It can be used and dropped from any other thread.
 pub(super) struct Driver(Option<Runtime>);
 
 impl Driver {
@@ -42,7 +45,7 @@ impl Driver {
     }
 
     /// Starts `work`, and returns a function that waits for its result.
-    pub(super) fn start<T, F>(&self, work: F) -> impl FnOnce() -> Result<T> + use<T, F>
+    pub(super) fn spawn<T, F>(&self, work: F) -> impl FnOnce() -> Result<T> + use<T, F>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
@@ -51,7 +54,7 @@ impl Driver {
         if let Some(runtime) = &self.0 {
             runtime.spawn(async move { drop(sender.send(work.await)) });
         }
-        move || receiver.recv().unwrap_or_else(|_| Err(Error::internal("a call of the database crashed")))
+        move || receiver.recv().unwrap_or_else(|_| Err(Error::internal("a database task panicked")))
     }
 
     /// Waits for the result of `work`.
@@ -59,7 +62,7 @@ impl Driver {
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        self.start(work)()
+        self.spawn(work)()
     }
 }
 
@@ -71,29 +74,29 @@ impl Drop for Driver {
     }
 }
 
-/// The hosts of a database, and the name of a drive there.
+/// A database's hosts, and the name of a drive in that database.
 pub(super) struct Database {
     pub url: PostgresUrl,
     tls: Connector,
     /// The host that the next connection tries first.
-    first: AtomicUsize,
-    /// The statements that have failed.
+    preferred_host: AtomicUsize,
+    /// The number of statements that have failed.
     pub failures: AtomicU64,
 }
 
 impl Database {
     pub(super) fn new(url: &PostgresUrl) -> Result<Self> {
-        Ok(Self { tls: url.tls.connector()?, url: url.clone(), first: 0.into(), failures: 0.into() })
+        Ok(Self { tls: url.tls.connector()?, url: url.clone(), preferred_host: 0.into(), failures: 0.into() })
     }
 
     async fn connect(&self) -> Result<Session> {
         let hosts = &self.url.hosts;
-        let first = self.first.load(Ordering::Relaxed);
+        let preferred_host = self.preferred_host.load(Ordering::Relaxed);
         let mut failure = None;
-        for host in (first..first + hosts.len()).map(|host| host % hosts.len()) {
-            match within(CONNECT_WAIT, self.connect_to(&hosts[host], host)).await {
+        for host in (preferred_host..preferred_host + hosts.len()).map(|host| host % hosts.len()) {
+            match with_timeout(CONNECT_TIMEOUT, self.connect_to(&hosts[host], host)).await {
                 Ok(session) => {
-                    self.first.store(host, Ordering::Relaxed);
+                    self.preferred_host.store(host, Ordering::Relaxed);
                     return Ok(session);
                 }
                 Err(error) => failure = failure.or(Some(error)),
@@ -103,7 +106,7 @@ impl Database {
     }
 
     async fn connect_to(&self, config: &Config, host: usize) -> Result<Session> {
-        let (client, mut connection) = config.connect(self.tls.clone()).await.map_err(failed)?;
+        let (client, mut connection) = config.connect(self.tls.clone()).await.map_err(convert_error)?;
         let has_warned = Arc::new(AtomicBool::new(false));
         let warned = has_warned.clone();
         let task = tokio::spawn(async move {
@@ -113,7 +116,7 @@ impl Database {
         });
         let session =
             Session { client, task: task.abort_handle(), host, has_warned, prepared: HashMap::new() };
-        session.client.batch_execute(SESSION).await.map_err(failed)?;
+        session.client.batch_execute(SESSION_SETTINGS).await.map_err(convert_error)?;
         Ok(session)
     }
 }
@@ -127,15 +130,16 @@ struct Session {
 }
 
 impl Session {
-    async fn query(&mut self, sql: &'static str, values: Values<'_>) -> Result<Vec<Row>> {
+    async fn query(&mut self, sql: &'static str, params: Params<'_>) -> Result<Vec<Row>> {
         if !self.prepared.contains_key(sql) {
-            self.prepared.insert(sql, self.client.prepare(sql).await.map_err(failed)?);
+            self.prepared.insert(sql, self.client.prepare(sql).await.map_err(convert_error)?);
         }
         self.has_warned.store(false, Ordering::SeqCst);
-        let rows = self.client.query(&self.prepared[sql], values).await.map_err(failed)?;
-        // If a commit is cancelled while it waits for the standby, PostgreSQL warns, and reports success.
+        let rows = self.client.query(&self.prepared[sql], params).await.map_err(convert_error)?;
+        // If a commit is canceled while waiting for the standby, PostgreSQL sends a warning but reports
+        // success.
         if self.has_warned.load(Ordering::SeqCst) {
-            return Err(Error::unavailable("the database has not confirmed a commit"));
+            return Err(Error::unavailable("the database did not confirm a commit"));
         }
         Ok(rows)
     }
@@ -143,12 +147,13 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // It would wait for ever for the answer of a host that is gone.
+        // Abort the connection's task, which could otherwise wait forever for a response from a host that is
+        // gone.
         self.task.abort();
     }
 }
 
-/// A connection that is made when it is needed. It runs one statement at a time.
+/// A lazily established connection that runs one statement at a time.
 pub(super) struct Connection {
     database: Arc<Database>,
     session: tokio::sync::Mutex<Option<Session>>,
@@ -159,65 +164,73 @@ impl Connection {
         Self { database: database.clone(), session: None.into() }
     }
 
-    /// Runs a statement in a transaction of its own, and waits for it at most for `limit`.
+    /// Runs a statement in its own transaction, with a timeout of `time_limit`.
     pub(super) async fn query(
         &self,
         sql: &'static str,
-        values: Values<'_>,
-        limit: Duration,
+        params: Params<'_>,
+        time_limit: Duration,
     ) -> Result<Vec<Row>> {
-        let mut kept = self.session.lock().await;
+        let mut idle_session = self.session.lock().await;
         let database = &self.database;
         let attempt = async {
-            let mut session = match kept.take() {
+            let mut session = match idle_session.take() {
                 Some(session) => session,
                 None => database.connect().await?,
             };
-            let rows = within(limit, session.query(sql, values)).await;
+            let rows = with_timeout(time_limit, session.query(sql, params)).await;
             if rows.is_ok() {
-                *kept = Some(session);
+                *idle_session = Some(session);
             } else {
-                // A primary that was replaced still accepts connections, but its commits never end.
-                database.first.store(session.host + 1, Ordering::Relaxed);
+                // Try another host next. A replaced database primary still accepts connections, but its
+                // commits never complete.
+                database.preferred_host.store(session.host + 1, Ordering::Relaxed);
             }
             rows
         };
         attempt.await.map_err(|error| {
             database.failures.fetch_add(1, Ordering::Relaxed);
-            error.about(&database.url)
+            error.context(&database.url)
         })
     }
 
-    /// Does the same, and repeats the statement after a failure until `end`.
-    pub(super) async fn repeat(
+    /// Like `query`, but retries after failures until `deadline`.
+    pub(super) async fn query_with_retry(
         &self,
         sql: &'static str,
-        values: Values<'_>,
-        limit: Duration,
-        end: Instant,
+        params: Params<'_>,
+        time_limit: Duration,
+        deadline: Instant,
     ) -> Result<Vec<Row>> {
         loop {
-            match self.query(sql, values, limit).await {
+            match self.query(sql, params, time_limit).await {
                 Ok(rows) => return Ok(rows),
-                Err(error) if Instant::now() >= end => return Err(Error::unavailable(error.to_string())),
-                Err(error) => tracing::debug!(%error, "statement is repeated"),
+                Err(error) if Instant::now() >= deadline => {
+                    return Err(Error::unavailable(error.to_string()));
+                }
+                Err(error) => tracing::debug!(%error, "retrying statement"),
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-pub(super) async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(limit, work).await.unwrap_or_else(|_| Err(Error::unavailable("the database does not answer")))
+pub(super) async fn with_timeout<T>(
+    time_limit: Duration,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    timeout(time_limit, work)
+        .await
+        .unwrap_or_else(|_| Err(Error::unavailable("the database is not responding")))
 }
 
-/// Source of the codes: the documentation of PostgreSQL, "Error Codes".
-fn failed(error: tokio_postgres::Error) -> Error {
+/// Converts a PostgreSQL error. Source of the codes: the PostgreSQL documentation, "Error Codes".
+fn convert_error(error: tokio_postgres::Error) -> Error {
     match error.as_db_error() {
-        Some(refusal) if ["28000", "28P01", "3D000", "42501"].contains(&refusal.code().code()) => {
-            Error::denied(refusal.message())
+        Some(rejection) if ["28000", "28P01", "3D000", "42501"].contains(&rejection.code().code()) => {
+            Error::denied(rejection.message())
         }
-        Some(refusal) => Error::unavailable(refusal.message()),
+        Some(rejection) => Error::unavailable(rejection.message()),
         None => Error::unavailable("the database cannot be reached").with_source(error),
     }
 }

@@ -1,12 +1,12 @@
-//! One take-over of a drive: its lease, and its rows of the tail. Once it has ended, it never begins again.
+//! One term as a drive's primary, with its lease and its WAL tail rows. A term that has ended never resumes.
 //!
-//! A row counts as stored only when a commit of this process has succeeded. It is not enough to see the row:
-//! a commit whose session was ended is visible before the synchronous standby has it. So a statement whose
-//! outcome is unknown is sent again, and then writes the row of the drive once more.
+//! A row counts as stored only after a commit by this process has succeeded. Seeing the row is not enough,
+//! because a commit whose session was terminated becomes visible before the synchronous standby has it. A
+//! statement with an unknown outcome is therefore sent again, which rewrites the drive's row.
 
-use super::connection::{Connection, Database, Driver, RETRY_PAUSE, SHORT_WAIT, Values, within};
+use super::connection::{Connection, Database, Driver, Params, RETRY_DELAY, SHORT_TIMEOUT, with_timeout};
 use larder_core::{Error, Result};
-use larder_store::log::copy::{StoredRow, TailRow, TailStore};
+use larder_store::log::backup::{PendingRow, TailRow, TailStore};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
@@ -15,17 +15,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::Row;
 
-/// Maximum time for a statement that reads or deletes many rows: some 8 MiB.
-const LONG_WAIT: Duration = Duration::from_secs(15);
-/// A row has a second more for each of this many bytes.
-const SLOWEST_BYTES_S: u64 = 512 << 10;
-/// Maximum time for a release. Without one, the next owner waits for the end of the lease.
-const RELEASE_WAIT: Duration = Duration::from_secs(2);
+/// The timeout for a statement that reads or deletes a batch of rows (about 8 MiB).
+const LONG_TIMEOUT: Duration = Duration::from_secs(15);
+/// The lowest tolerated throughput in bytes per second. The timeout of an append is extended by the time that
+/// its bytes would take at this rate.
+const MIN_BYTES_PER_S: u64 = 512 << 10;
+/// The timeout for releasing the drive. If the release fails, the next primary waits for the lease to expire.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A database that was set back has an earlier `stop`.
+/// Renews the lease. The condition on the stop column detects a database that has been rolled back.
 const RENEW: &str =
     "UPDATE larder_drives SET beat = beat + 1 WHERE name = $1 AND token = $2 AND stop >= $3 RETURNING true";
-/// The fence, the order and the bytes in one statement.
+/// Checks the fencing token and the row order, and inserts the bytes, all in one statement.
 const APPEND: &str = "WITH owned AS (
         UPDATE larder_drives SET stop = $4, beat = beat + 1
         WHERE name = $1 AND token = $2 AND stop IN ($3, $4) RETURNING name
@@ -35,8 +36,9 @@ const APPEND: &str = "WITH owned AS (
     ) SELECT true FROM owned";
 const RESET: &str = "UPDATE larder_drives SET stop = $4, beat = beat + 1
     WHERE name = $1 AND token = $2 AND stop IN ($3, $4) RETURNING true";
-/// Deletes the oldest rows, and says how many. It locks no drive, so appends go on. If it sees the own
-/// token, it began before the next take-over, whose owner finds these bytes in the copy.
+/// Deletes the oldest WAL tail rows and returns their count. It does not lock the drive's row, so appends can
+/// continue. This is safe because a statement that still sees this primary's token must have started before
+/// the next failover, so the next primary will find the deleted bytes in the backup.
 const TRIM: &str = "WITH owned AS (
         SELECT name FROM larder_drives WHERE name = $1 AND token = $2
     ), deleted AS (
@@ -47,226 +49,249 @@ const READ_ROWS: &str = "SELECT start, stop, body FROM larder_tail WHERE drive =
     AND stop <= (SELECT min(stop) FROM larder_tail WHERE drive = $1 AND stop > $2) + 8388608 ORDER BY stop";
 const RELEASE: &str = "UPDATE larder_drives SET token = '', beat = beat + 1 WHERE name = $1 AND token = $2";
 
-/// The times of a lease. The defaults are in brackets.
+/// The timing of a lease. Defaults are given in parentheses.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseTimes {
-    /// Interval of renewals (3 s).
-    pub renew: Duration,
-    /// How long the owner may answer after it has sent a renewal that succeeded (8 s).
-    pub valid: Duration,
-    /// How long others see no renewal before they take over (10 s). It must be longer than `valid`.
-    pub take_over: Duration,
-    /// How long the owner tries to reach the database before it ends (30 s).
-    pub give_up: Duration,
+    /// The interval between renewals (3 s).
+    pub renew_interval: Duration,
+    /// How long the primary may serve requests after sending a successful renewal (8 s).
+    pub valid_for: Duration,
+    /// How long other servers must see no renewal before they take over (10 s). Must be longer than
+    /// `valid_for`.
+    pub take_over_after: Duration,
+    /// How long the primary keeps trying to reach the database before it steps down (30 s).
+    pub give_up_after: Duration,
 }
 
 impl Default for LeaseTimes {
     fn default() -> Self {
-        let [renew, valid, take_over, give_up] = [3, 8, 10, 30].map(Duration::from_secs);
-        Self { renew, valid, take_over, give_up }
+        let [renew_interval, valid_for, take_over_after, give_up_after] =
+            [3, 8, 10, 30].map(Duration::from_secs);
+        Self { renew_interval, valid_for, take_over_after, give_up_after }
     }
 }
 
-/// What an owner has done since its take-over.
+/// Counters for the current term as primary.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct OwnershipStatus {
-    /// Rows that were stored.
+pub struct PrimaryStatus {
+    /// The number of WAL tail rows stored.
     pub rows: u64,
-    /// Their bytes.
+    /// The total size of those rows in bytes.
     pub bytes: u64,
-    /// The time that they took.
-    pub waited: Duration,
-    /// Statements that failed, most of which were repeated.
+    /// The total time spent storing them.
+    pub wait_time: Duration,
+    /// The number of failed statements, most of which were retried.
     pub failures: u64,
 }
 
-/// A take-over that the database has confirmed.
-pub(super) struct TakeOver {
+/// A takeover that the database has confirmed.
+pub(super) struct Takeover {
     pub id: String,
-    pub generation: u32,
+    pub epoch: u32,
     pub token: String,
-    pub stop: i64,
-    /// When it was sent, by [`boot_time`].
-    pub sent: Duration,
+    pub initial_end: i64,
+    /// When the takeover statement was sent, according to [`boot_time`].
+    pub sent_at: Duration,
     pub times: LeaseTimes,
 }
 
-/// The ownership of a drive. It renews its lease until it ends, or is dropped.
-pub struct Ownership {
+/// The primary role for a drive. The lease is renewed in the background until the role is lost, released or
+/// dropped.
+pub struct PrimaryLease {
     driver: Arc<Driver>,
-    lease: Arc<Lease>,
+    lease: Arc<LeaseState>,
 }
 
-struct Lease {
+struct LeaseState {
     database: Arc<Database>,
-    taken: TakeOver,
-    /// When the last renewal that succeeded was sent, in nanoseconds of [`boot_time`].
+    takeover: Takeover,
+    /// When the last successful renewal was sent, in nanoseconds of [`boot_time`].
     renewed_ns: AtomicU64,
-    /// Where the rows stop at least.
-    stop: AtomicI64,
-    /// Why the ownership has ended.
-    end: std::sync::OnceLock<String>,
-    counts: Mutex<OwnershipStatus>,
-    /// Each kind of statement has its own connection, so that none waits for the bytes of another.
+    /// A lower bound on the position at which the stored rows end.
+    tail_end: AtomicI64,
+    /// Why the term ended, once it has.
+    end_reason: std::sync::OnceLock<String>,
+    counts: Mutex<PrimaryStatus>,
+    /// Each kind of statement has its own connection, so that none is queued behind another's large transfer.
     renewals: Connection,
     appends: Connection,
     others: Connection,
 }
 
-impl Ownership {
-    pub(super) fn begin(driver: Arc<Driver>, database: &Arc<Database>, taken: TakeOver) -> Self {
-        let lease = Arc::new(Lease {
+impl PrimaryLease {
+    pub(super) fn start(driver: Arc<Driver>, database: &Arc<Database>, takeover: Takeover) -> Self {
+        let lease = Arc::new(LeaseState {
             database: database.clone(),
-            renewed_ns: (taken.sent.as_nanos() as u64).into(),
-            stop: taken.stop.into(),
-            taken,
-            end: std::sync::OnceLock::new(),
+            renewed_ns: (takeover.sent_at.as_nanos() as u64).into(),
+            tail_end: takeover.initial_end.into(),
+            takeover,
+            end_reason: std::sync::OnceLock::new(),
             counts: Mutex::default(),
             renewals: Connection::new(database),
             appends: Connection::new(database),
             others: Connection::new(database),
         });
-        drop(driver.start(lease.clone().renew_until_end()));
+        drop(driver.spawn(lease.clone().renew_loop()));
         Self { driver, lease }
     }
 
-    /// Returns how long no other server can own the drive; zero without a lease. Never blocks. The lease
-    /// comes back if the database does before another server takes over.
-    pub fn lease_left(&self) -> Duration {
-        let valid =
-            if self.lease.end.get().is_some() { Duration::ZERO } else { self.lease.taken.times.valid };
+    /// Returns how much longer no other server can become primary, or zero if the lease has expired. Never
+    /// blocks. An expired lease is regained if the database becomes reachable again before another server
+    /// takes over.
+    pub fn remaining(&self) -> Duration {
+        let valid = if self.lease.end_reason.get().is_some() {
+            Duration::ZERO
+        } else {
+            self.lease.takeover.times.valid_for
+        };
         valid.saturating_sub(self.lease.age())
     }
 
-    /// Returns a text that is the same for all owners, until the database loses the drive.
+    /// Returns the drive's id, which is the same for all primaries unless the database loses the drive.
     pub fn drive_id(&self) -> &str {
-        &self.lease.taken.id
+        &self.lease.takeover.id
     }
 
-    /// Returns why the ownership has ended for good, if it has.
+    /// Returns the reason if this server has permanently lost the primary role.
     pub fn end_reason(&self) -> Option<&str> {
-        self.lease.end.get().map(String::as_str)
+        self.lease.end_reason.get().map(String::as_str)
     }
 
-    /// Returns what was counted. Never blocks.
-    pub fn status(&self) -> OwnershipStatus {
-        OwnershipStatus {
+    /// Returns the counters. Does not wait for the database.
+    pub fn status(&self) -> PrimaryStatus {
+        PrimaryStatus {
             failures: self.lease.database.failures.load(Ordering::Relaxed),
             ..*self.lease.counts.lock()
         }
     }
 
-    /// Ends the ownership, and lets another server take over at once.
+    /// Steps down as primary, so that another server can take over immediately.
     ///
     /// # Errors
-    /// `Unavailable` if the database is away. The ownership has ended all the same.
+    /// `Unavailable` if the database is unreachable. The server has stepped down regardless.
     pub fn release(&self) -> Result<()> {
         let lease = self.lease.clone();
-        lease.end_for("the drive was released");
+        lease.step_down("the drive was released");
         self.driver.run(async move {
-            let values: Values<'_> = &[&lease.database.url.name, &lease.taken.token];
-            let released = lease.renewals.repeat(RELEASE, values, RELEASE_WAIT, Instant::now() + RETRY_PAUSE);
-            within(RELEASE_WAIT, released).await.map(drop)
+            let params: Params<'_> = &[&lease.database.url.name, &lease.takeover.token];
+            let released = lease.renewals.query_with_retry(
+                RELEASE,
+                params,
+                RELEASE_TIMEOUT,
+                Instant::now() + RETRY_DELAY,
+            );
+            with_timeout(RELEASE_TIMEOUT, released).await.map(drop)
         })
     }
 }
 
-impl Drop for Ownership {
+impl Drop for PrimaryLease {
     fn drop(&mut self) {
-        self.lease.end_for("the drive was closed");
+        self.lease.step_down("the drive was closed");
     }
 }
 
-impl TailStore for Ownership {
-    fn generation(&self) -> u32 {
-        self.lease.taken.generation
+impl TailStore for PrimaryLease {
+    fn epoch(&self) -> u32 {
+        self.lease.takeover.epoch
     }
 
-    fn stop(&self) -> u64 {
-        self.lease.taken.stop.cast_unsigned()
+    fn initial_end(&self) -> u64 {
+        self.lease.takeover.initial_end.cast_unsigned()
     }
 
-    fn each_row(&self, position: u64, visit: &mut dyn FnMut(TailRow) -> Result<()>) -> Result<()> {
-        let mut position = signed(position);
+    fn for_each_row(&self, position: u64, visit: &mut dyn FnMut(TailRow) -> Result<()>) -> Result<()> {
+        let mut position = to_signed(position);
         loop {
             let lease = self.lease.clone();
             let rows = self.driver.run(async move {
-                let values: Values<'_> = &[&lease.database.url.name, &position];
-                let rows = lease.others.repeat(READ_ROWS, values, LONG_WAIT, lease.last_attempt()).await?;
-                // A later owner may have deleted rows, or added its own.
-                lease.change(&lease.others, RENEW, &[&lease.stop()], SHORT_WAIT).await?;
+                let params: Params<'_> = &[&lease.database.url.name, &position];
+                let rows = lease
+                    .others
+                    .query_with_retry(READ_ROWS, params, LONG_TIMEOUT, lease.retry_deadline())
+                    .await?;
+                // Confirm that we are still primary, because a newer primary may have deleted rows or added
+                // its own.
+                lease.execute_and_renew(&lease.others, RENEW, &[&lease.tail_end()], SHORT_TIMEOUT).await?;
                 Ok(rows)
             })?;
             let Some(last) = rows.last() else { return Ok(()) };
             position = last.get("stop");
             for row in rows {
-                let [start, stop] = ["start", "stop"].map(|name| row.get::<_, i64>(name).cast_unsigned());
-                visit(TailRow { start, stop, body: row.get("body") })?;
+                let [start, end] = ["start", "stop"].map(|name| row.get::<_, i64>(name).cast_unsigned());
+                visit(TailRow { start, end, body: row.get("body") })?;
             }
         }
     }
 
     fn reset(&self, position: u64) -> Result<()> {
-        let position = signed(position);
+        let position = to_signed(position);
         let lease = self.lease.clone();
         self.driver.run(async move {
-            let before = lease.stop.fetch_min(position, Ordering::SeqCst);
+            let before = lease.tail_end.fetch_min(position, Ordering::SeqCst);
             lease.trim(before).await?;
-            lease.change(&lease.appends, RESET, &[&before, &position], SHORT_WAIT).await?;
-            lease.stop.store(position, Ordering::SeqCst);
+            lease.execute_and_renew(&lease.appends, RESET, &[&before, &position], SHORT_TIMEOUT).await?;
+            lease.tail_end.store(position, Ordering::SeqCst);
             Ok(())
         })
     }
 
-    fn append(&self, row: TailRow) -> StoredRow<'_> {
+    fn append(&self, row: TailRow) -> PendingRow<'_> {
         let lease = self.lease.clone();
-        Box::new(self.driver.start(async move {
+        Box::new(self.driver.spawn(async move {
             let started = Instant::now();
             let bytes = row.body.len() as u64;
-            let limit = SHORT_WAIT + Duration::from_secs(bytes / SLOWEST_BYTES_S);
-            let stop = signed(row.stop);
-            let stored =
-                lease.change(&lease.appends, APPEND, &[&signed(row.start), &stop, &row.body], limit).await;
-            // No later row could follow this one.
-            stored.map_err(|error| lease.end_for(&error.to_string()))?;
-            lease.stop.store(stop, Ordering::SeqCst);
+            let time_limit = SHORT_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_S);
+            let tail_end = to_signed(row.end);
+            let stored = lease
+                .execute_and_renew(
+                    &lease.appends,
+                    APPEND,
+                    &[&to_signed(row.start), &tail_end, &row.body],
+                    time_limit,
+                )
+                .await;
+            // Step down on failure, because no later row could follow this one.
+            stored.map_err(|error| lease.step_down(&error.to_string()))?;
+            lease.tail_end.store(tail_end, Ordering::SeqCst);
             let mut counts = lease.counts.lock();
             counts.rows += 1;
             counts.bytes += bytes;
-            counts.waited += started.elapsed();
+            counts.wait_time += started.elapsed();
             Ok(())
         }))
     }
 
     fn trim(&self, position: u64) -> Result<()> {
         let lease = self.lease.clone();
-        self.driver.run(async move { lease.trim(signed(position)).await })
+        self.driver.run(async move { lease.trim(to_signed(position)).await })
     }
 }
 
-impl Lease {
-    async fn renew_until_end(self: Arc<Self>) -> Result<()> {
-        let LeaseTimes { renew, give_up, .. } = self.taken.times;
-        let mut is_away = false;
-        while self.end.get().is_none() {
-            // The timer stands still while the machine is suspended, so it is short.
-            tokio::time::sleep(RETRY_PAUSE.min(renew)).await;
-            if self.age() < renew || self.end.get().is_some() {
+impl LeaseState {
+    async fn renew_loop(self: Arc<Self>) -> Result<()> {
+        let LeaseTimes { renew_interval, give_up_after, .. } = self.takeover.times;
+        let mut is_unreachable = false;
+        while self.end_reason.get().is_none() {
+            // Sleep in short intervals and check the lease's age each time, because the sleep timer stops
+            // while the machine is suspended.
+            tokio::time::sleep(RETRY_DELAY.min(renew_interval)).await;
+            if self.age() < renew_interval || self.end_reason.get().is_some() {
                 continue;
             }
-            let sent = boot_time();
-            let values: Values<'_> = &[&self.database.url.name, &self.taken.token, &self.stop()];
-            match self.renewals.query(RENEW, values, SHORT_WAIT).await {
+            let sent_at = boot_time();
+            let params: Params<'_> = &[&self.database.url.name, &self.takeover.token, &self.tail_end()];
+            match self.renewals.query(RENEW, params, SHORT_TIMEOUT).await {
                 Ok(rows) => {
-                    self.owned(rows)?;
-                    self.renewed(sent);
-                    if std::mem::take(&mut is_away) {
-                        tracing::info!("lease renewed again");
+                    self.require_primary(rows)?;
+                    self.record_renewal(sent_at);
+                    if std::mem::take(&mut is_unreachable) {
+                        tracing::info!("lease renewal succeeded again");
                     }
                 }
-                Err(error) if self.age() >= give_up => return Err(self.end_for(&error.to_string())),
-                Err(error) if !std::mem::replace(&mut is_away, true) => {
-                    tracing::warn!(%error, "lease not renewed")
+                Err(error) if self.age() >= give_up_after => return Err(self.step_down(&error.to_string())),
+                Err(error) if !std::mem::replace(&mut is_unreachable, true) => {
+                    tracing::warn!(%error, "lease renewal failed")
                 }
                 Err(_) => {}
             }
@@ -274,73 +299,86 @@ impl Lease {
         Ok(())
     }
 
-    /// Runs a statement that also renews the lease. Its first values are the name and the token.
-    async fn change(
+    /// Runs a statement that also renews the lease. The drive name and token are passed as its first two
+    /// parameters.
+    async fn execute_and_renew(
         &self,
         connection: &Connection,
         sql: &'static str,
-        more: Values<'_>,
-        limit: Duration,
+        extra_params: Params<'_>,
+        time_limit: Duration,
     ) -> Result<()> {
-        let sent = boot_time();
-        self.as_owner(connection, sql, more, limit).await?;
-        self.renewed(sent);
+        let sent_at = boot_time();
+        self.query_as_primary(connection, sql, extra_params, time_limit).await?;
+        self.record_renewal(sent_at);
         Ok(())
     }
 
     async fn trim(&self, position: i64) -> Result<()> {
-        while self.as_owner(&self.others, TRIM, &[&position], LONG_WAIT).await?.get::<_, i64>(0) > 0 {}
+        while self.query_as_primary(&self.others, TRIM, &[&position], LONG_TIMEOUT).await?.get::<_, i64>(0)
+            > 0
+        {}
         Ok(())
     }
 
-    /// Runs a statement that returns a row only for the owner.
-    async fn as_owner(
+    /// Runs a statement that returns a row only if this server is still primary.
+    async fn query_as_primary(
         &self,
         connection: &Connection,
         sql: &'static str,
-        more: Values<'_>,
-        limit: Duration,
+        extra_params: Params<'_>,
+        time_limit: Duration,
     ) -> Result<Row> {
-        if let Some(reason) = self.end.get() {
-            return Err(self.end_for(reason));
+        if let Some(reason) = self.end_reason.get() {
+            return Err(self.step_down(reason));
         }
-        let first: Values<'_> = &[&self.database.url.name, &self.taken.token];
-        self.owned(connection.repeat(sql, &[first, more].concat(), limit, self.last_attempt()).await?)
+        let common_params: Params<'_> = &[&self.database.url.name, &self.takeover.token];
+        self.require_primary(
+            connection
+                .query_with_retry(
+                    sql,
+                    &[common_params, extra_params].concat(),
+                    time_limit,
+                    self.retry_deadline(),
+                )
+                .await?,
+        )
     }
 
-    fn owned(&self, mut rows: Vec<Row>) -> Result<Row> {
-        rows.pop().ok_or_else(|| self.end_for("another server owns the drive, or its database was set back"))
+    fn require_primary(&self, mut rows: Vec<Row>) -> Result<Row> {
+        rows.pop()
+            .ok_or_else(|| self.step_down("another server is the primary, or the database was rolled back"))
     }
 
-    fn last_attempt(&self) -> Instant {
-        Instant::now() + self.taken.times.give_up
+    fn retry_deadline(&self) -> Instant {
+        Instant::now() + self.takeover.times.give_up_after
     }
 
-    fn stop(&self) -> i64 {
-        self.stop.load(Ordering::SeqCst)
+    fn tail_end(&self) -> i64 {
+        self.tail_end.load(Ordering::SeqCst)
     }
 
-    fn renewed(&self, sent: Duration) {
-        self.renewed_ns.fetch_max(sent.as_nanos() as u64, Ordering::SeqCst);
+    fn record_renewal(&self, sent_at: Duration) {
+        self.renewed_ns.fetch_max(sent_at.as_nanos() as u64, Ordering::SeqCst);
     }
 
-    /// Returns the time since the last renewal that succeeded was sent.
+    /// Returns the time since the last successful renewal was sent.
     fn age(&self) -> Duration {
-        let renewed = Duration::from_nanos(self.renewed_ns.load(Ordering::SeqCst));
-        boot_time().saturating_sub(renewed)
+        let renewed_at = Duration::from_nanos(self.renewed_ns.load(Ordering::SeqCst));
+        boot_time().saturating_sub(renewed_at)
     }
 
-    /// Ends the ownership, and returns the error with the first reason for that.
-    fn end_for(&self, reason: &str) -> Error {
-        Error::unavailable(self.end.get_or_init(|| reason.to_owned()))
+    /// Ends the term, and returns an error with the first reason that was recorded.
+    fn step_down(&self, reason: &str) -> Error {
+        Error::unavailable(self.end_reason.get_or_init(|| reason.to_owned()))
     }
 }
 
-/// Returns the time since the boot. Unlike `Instant`, it goes on while the machine is suspended.
+/// Returns the time since boot. Unlike `Instant`, this keeps running while the machine is suspended.
 pub(super) fn boot_time() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().expect("the boot is in the past")
+    clock_gettime(ClockId::Boottime).try_into().expect("the time since boot is not negative")
 }
 
-fn signed(position: u64) -> i64 {
+fn to_signed(position: u64) -> i64 {
     i64::try_from(position).unwrap_or(i64::MAX)
 }

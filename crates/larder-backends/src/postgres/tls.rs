@@ -1,8 +1,9 @@
-//! Decides which certificates of a database are trusted. As in libpq, only `sslmode=verify-full` checks them.
+//! Decides which database certificates to trust. Certificates are verified only with `sslmode=verify-full`,
+//! which has the same meaning as in libpq.
 
 use super::tls_stream::Connector;
 use larder_core::{Error, Result};
-use larder_gate::client::{system_certificates, tls_builder};
+use larder_http::client::{system_certificates, tls_builder};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -11,13 +12,13 @@ use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What has to sign the certificate of a database.
+/// How the database's certificate is verified.
 #[derive(Clone)]
 pub(super) enum TlsMode {
     Unverified,
-    /// An authority that the system trusts.
+    /// The certificate must be signed by a CA that the system trusts.
     System,
-    /// An authority in this PEM file.
+    /// The certificate must be signed by a CA in this PEM file.
     Roots(PathBuf),
 }
 
@@ -42,7 +43,7 @@ impl TlsMode {
     }
 }
 
-/// Accepts each certificate whose key the server has.
+/// Accepts any certificate, as long as the server has its private key.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

@@ -1,6 +1,6 @@
-//! Connects `tokio-postgres` to `rustls`, with channel binding for SCRAM.
+//! Adapts `rustls` for `tokio-postgres`, with channel binding for SCRAM.
 //!
-//! `tokio-postgres-rustls` does the same, but compiles a complete X.509 parser to read one field.
+//! `tokio-postgres-rustls` provides this too, but pulls in a complete X.509 parser to read one field.
 
 use ring::digest::{self, SHA256, SHA384, SHA512};
 use rustls::ClientConfig;
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn no_certificate_panics() {
+    fn fuzzed_certificates_never_panic() {
         larder_testkit::fuzz(&[rsa_certificate(11)], end_point_hash);
     }
 }

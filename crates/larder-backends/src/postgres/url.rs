@@ -1,4 +1,4 @@
-//! The address of a drive in PostgreSQL. It may contain a password, which no text of this module shows.
+//! The URL of a drive in PostgreSQL. It may contain a password, which this module never prints.
 
 use super::tls::TlsMode;
 use larder_core::{Error, Result};
@@ -7,20 +7,21 @@ use std::str::FromStr;
 use tokio_postgres::Config;
 use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 
-/// The name of a drive whose URL has none.
+/// The drive name used if the URL does not specify one.
 const DEFAULT_NAME: &str = "larder";
 
-/// `postgres://USER[:PASSWORD]@HOST[:PORT][,HOST[:PORT]…]/DATABASE[?name=DRIVE&sslmode=…&sslrootcert=FILE]`,
-/// with further parameters of libpq.
+/// The URL of a drive in PostgreSQL:
+/// `postgres://USER[:PASSWORD]@HOST[:PORT][,HOST[:PORT]…]/DATABASE[?name=DRIVE&sslmode=…&sslrootcert=FILE]`.
+/// Other libpq parameters are accepted too.
 #[derive(Clone)]
 pub struct PostgresUrl {
     /// The settings for each host.
     pub(super) hosts: Vec<Config>,
     pub(super) tls: TlsMode,
-    /// Distinguishes the drives of a database.
+    /// The drive's name, which distinguishes drives that share a database.
     pub(super) name: String,
-    /// Hosts and database.
-    shown: String,
+    /// The hosts and database name, which are safe to display.
+    display: String,
 }
 
 impl PostgresUrl {
@@ -37,46 +38,47 @@ impl FromStr for PostgresUrl {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let wrong =
+        let invalid_url =
             || Error::invalid("expected postgres://USER@HOST/DATABASE, with %XX for special characters");
         let rest = ["postgres://", "postgresql://"].iter().find_map(|scheme| text.strip_prefix(scheme));
-        let (user, rest) = rest.and_then(|rest| rest.split_once('@')).ok_or_else(wrong)?;
-        let (shown, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (hosts, database) = shown.split_once('/').ok_or_else(wrong)?;
-        // What follows an `@` of a password would be shown as the host.
+        let (user, rest) = rest.and_then(|rest| rest.split_once('@')).ok_or_else(invalid_url)?;
+        let (display, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (hosts, database) = display.split_once('/').ok_or_else(invalid_url)?;
+        // Reject a second `@`. It may be an unescaped part of the password, the rest of which would then be
+        // displayed as the host.
         if rest.contains('@') || hosts.split(',').any(str::is_empty) {
-            return Err(wrong());
+            return Err(invalid_url());
         }
         let mut name = DEFAULT_NAME;
         let mut mode = "prefer";
         let mut roots = None;
-        let mut others = Vec::new();
+        let mut other_parameters = Vec::new();
         for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
-            match parameter.split_once('=').ok_or_else(wrong)? {
+            match parameter.split_once('=').ok_or_else(invalid_url)? {
                 ("name", value) => name = value,
                 ("sslmode", value) => mode = value,
                 ("sslrootcert", value) => roots = Some(value),
-                _ => others.push(parameter),
+                _ => other_parameters.push(parameter),
             }
         }
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
         {
             return Err(Error::invalid("name: expected letters, digits, dots, hyphens and underscores"));
         }
-        let (ssl_mode, tls) = security(mode, roots)?;
+        let (ssl_mode, tls) = parse_ssl_mode(mode, roots)?;
         let hosts = hosts.split(',').map(|host| {
-            let url = format!("postgres://{user}@{host}/{database}?{}", others.join("&"));
-            let mut config = url.parse::<Config>().map_err(|e| wrong().with_source(e))?;
+            let url = format!("postgres://{user}@{host}/{database}?{}", other_parameters.join("&"));
+            let mut config = url.parse::<Config>().map_err(|e| invalid_url().with_source(e))?;
             config.ssl_mode(ssl_mode).target_session_attrs(TargetSessionAttrs::ReadWrite);
             config.application_name("larder");
             Ok(config)
         });
-        Ok(Self { hosts: hosts.collect::<Result<_>>()?, tls, name: name.into(), shown: shown.into() })
+        Ok(Self { hosts: hosts.collect::<Result<_>>()?, tls, name: name.into(), display: display.into() })
     }
 }
 
 /// Reads `sslmode` and `sslrootcert`. Source: the documentation of libpq, "SSL Support".
-fn security(mode: &str, roots: Option<&str>) -> Result<(SslMode, TlsMode)> {
+fn parse_ssl_mode(mode: &str, roots: Option<&str>) -> Result<(SslMode, TlsMode)> {
     Ok(match (mode, roots) {
         ("disable", None) => (SslMode::Disable, TlsMode::Unverified),
         ("prefer", None) => (SslMode::Prefer, TlsMode::Unverified),
@@ -90,7 +92,7 @@ fn security(mode: &str, roots: Option<&str>) -> Result<(SslMode, TlsMode)> {
 
 impl fmt::Display for PostgresUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "postgres://{}?name={}", self.shown, self.name)
+        write!(f, "postgres://{}?name={}", self.display, self.name)
     }
 }
 
@@ -107,18 +109,18 @@ mod tests {
     const FULL: &str = "postgres://u:secret@a,[::1]:6/db?name=x&sslmode=verify-full&password=secret";
 
     #[test]
-    fn the_password_of_a_database_is_never_shown() {
+    fn password_is_never_displayed() {
         let url: PostgresUrl = FULL.parse().expect("the URL is valid");
         assert_eq!(format!("{url:?}"), "postgres://a,[::1]:6/db?name=x");
         assert_eq!(url.hosts.iter().map(Config::get_ports).collect::<Vec<_>>(), [[5432], [6]]);
         for wrong in ["postgres://u:x@secret@a/db", "u:secret@a/db", "postgres://u:secret@a/db?x=secret"] {
-            let error = wrong.parse::<PostgresUrl>().expect_err("the URL is wrong");
+            let error = wrong.parse::<PostgresUrl>().expect_err("the URL is invalid");
             assert!(!error.to_string().contains("secret"), "{error}");
         }
     }
 
     #[test]
-    fn urls_of_databases_never_panic() {
+    fn fuzzed_urls_never_panic() {
         larder_testkit::fuzz_text(&[FULL], |text| drop(text.parse::<PostgresUrl>()));
     }
 }

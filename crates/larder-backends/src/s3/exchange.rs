@@ -1,13 +1,14 @@
-//! One request to a store, and its answer. It fails when it makes no progress, however slow the line is.
+//! A single S3 request and its response. A request times out only when it stops making progress, so slow
+//! connections still work.
 
-use super::refusal::Refusal;
+use super::rejection::Rejection;
 use bytes::{Bytes, BytesMut};
 use http::header::CONTENT_RANGE;
 use http::{Request, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use larder_core::{Error, Result};
-use larder_gate::client::{
-    BodyError, ClientOptions, DistrustedCertificate, HttpClient, RequestBody, ResponseBody, TransportError,
+use larder_http::client::{
+    BodyError, ClientOptions, HttpClient, RequestBody, ResponseBody, TransportError, UntrustedCertificate,
     Verifier,
 };
 use parking_lot::Mutex;
@@ -18,64 +19,64 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// How connections to a store are used.
+/// The HTTP client options for object store connections.
 const OPTIONS: ClientOptions = ClientOptions {
     // AWS closes an idle connection after about 20 s.
     idle_timeout: Duration::from_secs(15),
-    idle_max: 32,
-    // The progress of buffered bytes cannot be observed, so the buffer is small.
+    max_idle: 32,
+    // Keep the buffer small, because the upload progress of bytes in the buffer cannot be observed.
     buffer_bytes: 128 << 10,
     quick_ack: true,
 };
-/// The step in which the progress of an upload is seen.
+/// The granularity at which upload progress is observed.
 const FRAME_BYTES: usize = 16 << 10;
-/// The longest body that is read: four times the largest segment.
-const BODY_MAX_BYTES: u64 = 1 << 30;
-/// How much of a refusal is read.
-const REFUSAL_MAX_BYTES: u64 = 64 << 10;
+/// The maximum size of a response body: four times the largest segment.
+const MAX_BODY_BYTES: u64 = 1 << 30;
+/// The maximum number of bytes read from an error response.
+const MAX_ERROR_BODY_BYTES: u64 = 64 << 10;
 
-/// What a store has answered.
-pub(super) enum Answer {
-    /// The body, or the part of it that was asked for.
-    Done(Bytes),
-    Refused(Refusal),
+/// The object store's response.
+pub(super) enum S3Response {
+    /// Success, with the body or the requested range of it.
+    Success(Bytes),
+    Rejected(Rejection),
 }
 
 /// The time by which an exchange must make progress. Clones share it.
 #[derive(Clone)]
 pub(super) struct Deadline {
     at: Arc<Mutex<Instant>>,
-    stall: Duration,
+    stall_timeout: Duration,
 }
 
 impl Deadline {
-    pub(super) fn new(stall: Duration) -> Self {
-        Self { at: Arc::new(Mutex::new(Instant::now() + stall)), stall }
+    pub(super) fn new(stall_timeout: Duration) -> Self {
+        Self { at: Arc::new(Mutex::new(Instant::now() + stall_timeout)), stall_timeout }
     }
 
     pub(super) fn has_passed(&self) -> bool {
         Instant::now() > *self.at.lock()
     }
 
-    fn renew(&self, extra: Duration) {
-        *self.at.lock() = Instant::now() + self.stall + extra;
+    fn extend(&self, extra: Duration) {
+        *self.at.lock() = Instant::now() + self.stall_timeout + extra;
     }
 }
 
-/// The body of a request, which renews a deadline while it is sent.
-pub(super) struct Upload {
-    rest: Bytes,
+/// A request body that extends a deadline as it is sent.
+pub(super) struct UploadBody {
+    remaining: Bytes,
     deadline: Deadline,
     started: Instant,
 }
 
-impl Upload {
+impl UploadBody {
     pub(super) fn new(body: Bytes, deadline: &Deadline) -> Self {
-        Self { rest: body, deadline: deadline.clone(), started: Instant::now() }
+        Self { remaining: body, deadline: deadline.clone(), started: Instant::now() }
     }
 }
 
-impl Body for Upload {
+impl Body for UploadBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -83,47 +84,49 @@ impl Body for Upload {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if self.rest.is_empty() {
+        if self.remaining.is_empty() {
             return Poll::Ready(None);
         }
-        let length = self.rest.len().min(FRAME_BYTES);
-        let frame = self.rest.split_to(length);
-        // At the end, buffers on the way still hold megabytes. They may take as long as the others did.
-        self.deadline.renew(if self.rest.is_empty() { self.started.elapsed() } else { Duration::ZERO });
+        let length = self.remaining.len().min(FRAME_BYTES);
+        let frame = self.remaining.split_to(length);
+        // After the last frame, network buffers may still hold megabytes. Allow them as much time as the
+        // upload has taken so far.
+        self.deadline.extend(if self.remaining.is_empty() { self.started.elapsed() } else { Duration::ZERO });
         Poll::Ready(Some(Ok(Frame::data(frame))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty()
+        self.remaining.is_empty()
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.rest.len() as u64)
+        SizeHint::with_exact(self.remaining.len() as u64)
     }
 }
 
-/// Returns a client for a store. With `uses_tls`, it trusts the system's certificates.
+/// Creates an HTTP client for an object store. With `uses_tls`, it trusts the system's CAs.
 pub(super) fn new_client(uses_tls: bool) -> Result<HttpClient> {
     let verifier = if uses_tls { Verifier::new(Vec::new())? } else { Verifier::trusting_nothing() };
     if uses_tls && verifier.trusts_nothing() {
-        return Err(Error::unavailable("this machine trusts no certificate")
-            .advise("install the package ca-certificates, or name a file in SSL_CERT_FILE"));
+        return Err(Error::unavailable("this machine has no trusted CA certificates")
+            .with_hint("install the ca-certificates package, or set SSL_CERT_FILE"));
     }
     HttpClient::new(verifier, OPTIONS)
 }
 
-/// Sends a request, which asks for `range` if there is one, and reads the answer.
+/// Sends a request and reads the response. `range` is the byte range that the request asks for, if any.
 pub(super) async fn exchange(
     client: HttpClient,
-    request: Request<Upload>,
+    request: Request<UploadBody>,
     range: Option<Range<u64>>,
-) -> Result<Answer> {
+) -> Result<S3Response> {
     let deadline = request.body().deadline.clone();
-    let (head, body) = client.send(request.map(RequestBody::new)).await.map_err(unreachable)?.into_parts();
-    deadline.renew(Duration::ZERO);
+    let (head, body) =
+        client.send(request.map(RequestBody::new)).await.map_err(transport_error)?.into_parts();
+    deadline.extend(Duration::ZERO);
     let wanted = match (head.status, range) {
         (StatusCode::OK | StatusCode::NO_CONTENT, None) => 0..u64::MAX,
-        // This store ignores ranges.
+        // The store ignored the range and sent the whole object, so the range is extracted here.
         (StatusCode::OK, Some(range)) => range,
         (StatusCode::PARTIAL_CONTENT, Some(range)) => {
             let start = format!("bytes {}-", range.start);
@@ -132,56 +135,58 @@ pub(super) async fn exchange(
                 .get(CONTENT_RANGE)
                 .is_some_and(|sent| sent.as_bytes().starts_with(start.as_bytes()))
             {
-                return Err(Error::unavailable("the store sends another part of the object"));
+                return Err(Error::unavailable("the store returned the wrong range of the object"));
             }
             0..range.end - range.start
         }
-        (StatusCode::RANGE_NOT_SATISFIABLE, Some(_)) => return Ok(Answer::Done(Bytes::new())),
+        (StatusCode::RANGE_NOT_SATISFIABLE, Some(_)) => return Ok(S3Response::Success(Bytes::new())),
         _ => {
-            let body = read(body, 0..REFUSAL_MAX_BYTES, &deadline).await?;
-            return Ok(Answer::Refused(Refusal::new(head.status, &head.headers, &body)));
+            let body = read(body, 0..MAX_ERROR_BODY_BYTES, &deadline).await?;
+            return Ok(S3Response::Rejected(Rejection::new(head.status, &head.headers, &body)));
         }
     };
-    Ok(Answer::Done(read(body, wanted, &deadline).await?))
+    Ok(S3Response::Success(read(body, wanted, &deadline).await?))
 }
 
-/// Returns what a body has of the bytes in `wanted`.
+/// Reads the bytes of `body` that fall within `wanted`.
 async fn read(mut body: ResponseBody, wanted: Range<u64>, deadline: &Deadline) -> Result<Bytes> {
-    let too_long = || Error::unavailable("the store sends more than an object can have");
+    let too_long = || Error::unavailable("the store's response exceeds the maximum object size");
     let announced = body.announced_bytes().min(wanted.end);
-    if announced > BODY_MAX_BYTES {
+    if announced > MAX_BODY_BYTES {
         return Err(too_long());
     }
     let mut bytes = BytesMut::with_capacity(announced.saturating_sub(wanted.start) as usize);
-    body.set_limit(BODY_MAX_BYTES);
+    body.set_limit(MAX_BODY_BYTES);
     let mut position = 0;
-    // A connection is used again only if its body was read to the end.
+    // Keep reading at exactly `wanted.end`, to reach the end of the body. A connection is reused only if its
+    // body was read to the end.
     while position <= wanted.end {
         let data = match body.next().await {
             Ok(Some(data)) => data,
             Ok(None) => break,
             Err(BodyError::TooLong) => return Err(too_long()),
             Err(BodyError::Interrupted(error)) => {
-                return Err(Error::unavailable("the answer broke off").with_source(error));
+                return Err(Error::unavailable("the response was interrupted").with_source(error));
             }
         };
-        deadline.renew(Duration::ZERO);
-        let offset = |place: u64| place.saturating_sub(position).min(data.len() as u64) as usize;
+        deadline.extend(Duration::ZERO);
+        let offset = |absolute: u64| absolute.saturating_sub(position).min(data.len() as u64) as usize;
         bytes.extend_from_slice(&data[offset(wanted.start)..offset(wanted.end)]);
         position += data.len() as u64;
     }
     Ok(bytes.freeze())
 }
 
-/// Names the innermost cause only: the others say nothing to a user. None contains the URL.
-fn unreachable(error: TransportError) -> Error {
+/// Converts a transport error. Only the root cause is reported, because the rest means nothing to a user.
+/// None of the causes contains the URL.
+fn transport_error(error: TransportError) -> Error {
     let error: &(dyn std::error::Error + 'static) = &*error;
-    if let Some(why) = DistrustedCertificate::behind(error) {
-        return Error::unavailable(format!("the certificate of the store is not trusted: {why}"))
-            .advise("if you trust the authority of its certificate, name its file in SSL_CERT_FILE");
+    if let Some(reason) = UntrustedCertificate::from_transport_error(error) {
+        return Error::unavailable(format!("the store's certificate is not trusted: {reason}"))
+            .with_hint("if you trust the CA that signed it, set SSL_CERT_FILE to the CA's certificate file");
     }
     let causes = std::iter::successors(Some(error), |error| error.source());
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
     Error::unavailable(format!("the store cannot be reached: {cause}"))
-        .advise("check the network, and the endpoint in the URL of the bucket")
+        .with_hint("check the network, and the endpoint in the bucket URL")
 }

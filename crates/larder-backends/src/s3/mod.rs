@@ -1,22 +1,22 @@
-//! The client of S3 stores. It needs PUT, GET and DELETE of single objects, and nothing else.
+//! A client for S3-compatible object stores. It uses only PUT, GET and DELETE on single objects.
 //!
-//! The URL of a request contains its signature and the session token, so it must never be in an error or in
-//! the log.
+//! A request's URL contains its signature and session token, so it must never appear in an error or a log
+//! message.
 
 mod exchange;
-mod refusal;
+mod rejection;
 mod url;
 
 pub use url::S3Url;
 
 use base64::Engine;
 use bytes::Bytes;
-use exchange::{Answer, Deadline, Upload};
+use exchange::{Deadline, S3Response, UploadBody};
 use http::header::{CONTENT_LENGTH, RANGE, USER_AGENT};
 use http::{Method, Request};
 use larder_core::{Error, Result, stop};
-use larder_gate::client::HttpClient;
-use larder_store::log::copy::Objects;
+use larder_http::client::HttpClient;
+use larder_store::log::backup::ObjectStore;
 use md5::{Digest, Md5};
 use rusty_s3::{Bucket, Credentials, S3Action};
 use std::ops::Range;
@@ -24,46 +24,49 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, Runtime};
 
-/// How long a request may make no progress.
-const STALL: Duration = Duration::from_secs(15);
-/// The pauses before a request is sent again. They are few and short, because callers try again, too.
-const PAUSES: [Duration; 3] =
+/// How long a request may go without making progress.
+const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The delays before each retry. They are few and short, because callers retry too.
+const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(200), Duration::from_millis(800)];
-/// How often a call that waits checks whether it was cancelled.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often a waiting call checks whether it has been canceled.
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a signature is valid. The clocks of this machine and of the store may differ by this much.
-const SIGNATURE_LIFE: Duration = Duration::from_secs(15 * 60);
-/// Threads that move bytes and run TLS.
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// The number of runtime threads for network I/O and TLS.
 const THREADS: usize = 2;
 
-/// An access key of a store.
+/// The credentials for an object store.
 #[derive(Clone)]
 pub struct S3Credentials {
-    /// The id of the key.
+    /// The access key id.
     pub id: String,
-    /// The secret of the key.
+    /// The secret access key.
     pub secret: String,
-    /// The token of a temporary key.
+    /// The session token, for temporary credentials.
     pub session_token: Option<String>,
 }
 
-/// The objects below a prefix of a bucket. Any thread that may block can use it, and any thread can drop it.
+/// A client for the objects under a prefix in a bucket. It can be used from any thread that may block, and
+/// dropped on any thread.
 ///
-/// Calls end when their work is [cancelled](stop). A range ends where its object does.
+/// Calls return early when the thread's work is [canceled](stop). A range that extends past the end of an
+/// object is truncated.
 pub struct S3 {
     url: S3Url,
     signer: Bucket,
     credentials: Credentials,
     client: HttpClient,
-    stall: Duration,
+    stall_timeout: Duration,
     handle: Handle,
-    /// `None` only while it is dropped.
+    /// `None` only during drop.
     runtime: Option<Runtime>,
 }
 
-/// What a request asks for.
+/// The operation that a request performs.
 enum Action {
-    /// `md5` is in Base64. All stores check it, while some refuse the cheaper checksums.
+    /// `md5` is base64-encoded. MD5 is used because all stores verify it, whereas some reject the cheaper
+    /// checksums.
     Put {
         body: Bytes,
         md5: String,
@@ -73,11 +76,10 @@ enum Action {
 }
 
 impl S3 {
-    /// Creates a client. It does not connect yet.
+    /// Creates a client without connecting.
     ///
     /// # Errors
-    /// `Unavailable` if no thread can be started, or if HTTPS is needed and the machine trusts no
-    /// certificate.
+    /// `Unavailable` if a thread cannot be started, or if HTTPS is needed and the system has no trusted CAs.
     pub fn new(url: &S3Url, credentials: S3Credentials) -> Result<Self> {
         let signer = url.signer()?;
         let client = exchange::new_client(signer.base_url().scheme() == "https")?;
@@ -91,52 +93,53 @@ impl S3 {
             .thread_name("s3")
             .enable_all()
             .build()
-            .map_err(|error| Error::io("start the client of the bucket", error))?;
+            .map_err(|error| Error::io("start the S3 client", error))?;
         let handle = runtime.handle().clone();
         Ok(Self {
             url: url.clone(),
             signer,
             credentials,
             client,
-            stall: STALL,
+            stall_timeout: DEFAULT_STALL_TIMEOUT,
             handle,
             runtime: Some(runtime),
         })
     }
 
-    /// Sets how long a request may make no progress, in place of 15 s.
-    pub fn with_stall(mut self, stall: Duration) -> Self {
-        self.stall = stall;
+    /// Sets how long a request may go without making progress. The default is 15 s.
+    pub fn with_stall_timeout(mut self, stall_timeout: Duration) -> Self {
+        self.stall_timeout = stall_timeout;
         self
     }
 
-    /// Carries out an action, and repeats it after faults that may pass. Returns `None` if the object does
-    /// not exist.
+    /// Performs an action, retrying transient failures. Returns `None` if the object does not exist.
     fn call(&self, name: &str, action: &Action) -> Result<Option<Bytes>> {
         let key = self.url.key(name)?;
         let started = Instant::now();
-        let mut pauses = PAUSES.into_iter();
+        let mut delays = RETRY_DELAYS.into_iter();
         loop {
             stop::check()?;
-            let (error, is_passing) = match self.attempt(&key, action) {
-                Ok(Answer::Done(body)) => return Ok(Some(body)),
-                Ok(Answer::Refused(refusal)) if refusal.is_missing() => return Ok(None),
-                Ok(Answer::Refused(refusal)) => (refusal.error(self.url.region()), refusal.is_passing()),
+            let (error, is_transient) = match self.attempt(&key, action) {
+                Ok(S3Response::Success(body)) => return Ok(Some(body)),
+                Ok(S3Response::Rejected(rejection)) if rejection.is_missing() => return Ok(None),
+                Ok(S3Response::Rejected(rejection)) => {
+                    (rejection.to_error(self.url.region()), rejection.is_transient())
+                }
                 Err(error) => (error, true),
             };
             stop::check()?;
-            // So a store that says nothing costs a caller 20 s at most.
-            let has_time = started.elapsed() < self.stall / 3;
-            let Some(pause) = pauses.next().filter(|_| is_passing && has_time) else {
-                return Err(error.about(format_args!("bucket {}", self.signer.name())));
+            // Retry only early failures, so that an unresponsive store blocks the caller for at most 20 s.
+            let has_time = started.elapsed() < self.stall_timeout / 3;
+            let Some(delay) = delays.next().filter(|_| is_transient && has_time) else {
+                return Err(error.context(format_args!("bucket {}", self.signer.name())));
             };
-            tracing::debug!(%error, name, "request is sent again");
-            self.wait(async move { tokio::time::sleep(pause).await }, None)?;
+            tracing::debug!(%error, name, "retrying request");
+            self.block_on(async move { tokio::time::sleep(delay).await }, None)?;
         }
     }
 
-    fn attempt(&self, key: &str, action: &Action) -> Result<Answer> {
-        let deadline = Deadline::new(self.stall);
+    fn attempt(&self, key: &str, action: &Action) -> Result<S3Response> {
+        let deadline = Deadline::new(self.stall_timeout);
         let credentials = Some(&self.credentials);
         let mut request =
             Request::builder().header(USER_AGENT, concat!("larder/", env!("CARGO_PKG_VERSION")));
@@ -149,28 +152,28 @@ impl S3 {
                     request.method(Method::PUT).header(CONTENT_LENGTH, body.len()).header("content-md5", md5);
                 let mut put = self.signer.put_object(credentials, key);
                 put.headers_mut().insert("content-md5", md5.as_str());
-                put.sign(SIGNATURE_LIFE)
+                put.sign(SIGNATURE_LIFETIME)
             }
             Action::Get(range) => {
                 if let Some(range) = range {
                     request = request.header(RANGE, format!("bytes={}-{}", range.start, range.end - 1));
                     wanted = Some(range.clone());
                 }
-                self.signer.get_object(credentials, key).sign(SIGNATURE_LIFE)
+                self.signer.get_object(credentials, key).sign(SIGNATURE_LIFETIME)
             }
             Action::Delete => {
                 request = request.method(Method::DELETE);
-                self.signer.delete_object(credentials, key).sign(SIGNATURE_LIFE)
+                self.signer.delete_object(credentials, key).sign(SIGNATURE_LIFETIME)
             }
         };
-        let request = request.uri(url.as_str()).body(Upload::new(upload, &deadline));
+        let request = request.uri(url.as_str()).body(UploadBody::new(upload, &deadline));
         let request =
-            request.map_err(|error| Error::unavailable("no request can be made").with_source(error))?;
-        self.wait(exchange::exchange(self.client.clone(), request, wanted), Some(&deadline))?
+            request.map_err(|error| Error::unavailable("cannot build the request").with_source(error))?;
+        self.block_on(exchange::exchange(self.client.clone(), request, wanted), Some(&deadline))?
     }
 
-    /// Runs `work` on the threads of the client, until it ends, is cancelled or misses its deadline.
-    fn wait<T: Send + 'static>(
+    /// Runs `work` on the client's runtime until it completes, is canceled or misses its deadline.
+    fn block_on<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
         deadline: Option<&Deadline>,
@@ -178,13 +181,13 @@ impl S3 {
         let (sender, receiver) = mpsc::sync_channel(1);
         let task = self.handle.spawn(async move { drop(sender.send(work.await)) });
         let error = loop {
-            match receiver.recv_timeout(LOOK) {
+            match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
                 Ok(result) => return Ok(result),
-                Err(RecvTimeoutError::Disconnected) => break Error::internal("a request has panicked"),
+                Err(RecvTimeoutError::Disconnected) => break Error::internal("a request task panicked"),
                 Err(RecvTimeoutError::Timeout) => {}
             }
             if deadline.is_some_and(Deadline::has_passed) {
-                break Error::unavailable("the store does not answer");
+                break Error::unavailable("the store is not responding");
             }
             if let Err(error) = stop::check() {
                 break error;
@@ -195,16 +198,16 @@ impl S3 {
     }
 }
 
-impl Objects for S3 {
+impl ObjectStore for S3 {
     fn put(&self, name: &str, body: Bytes) -> Result<()> {
         let md5 = base64::engine::general_purpose::STANDARD.encode(Md5::digest(&body));
         let stored = self.call(name, &Action::Put { body, md5 })?;
-        stored.map(drop).ok_or_else(|| Error::unavailable("the store answers an upload with 404"))
+        stored.map(drop).ok_or_else(|| Error::unavailable("the store responded to an upload with 404"))
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         if range.as_ref().is_some_and(Range::is_empty) {
-            return Err(Error::invalid("an empty range of an object cannot be read"));
+            return Err(Error::invalid("cannot read an empty range of an object"));
         }
         self.call(name, &Action::Get(range))
     }
@@ -216,7 +219,7 @@ impl Objects for S3 {
 
 impl Drop for S3 {
     fn drop(&mut self) {
-        // To wait for the threads would panic in a task of another runtime.
+        // Waiting for the threads would panic if this is dropped inside a task of another runtime.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -1,21 +1,21 @@
-//! The URL of a prefix in a bucket. It never contains credentials, and its errors never repeat it, because a
-//! user may have put them there.
+//! The URL of a prefix in a bucket. A valid URL never contains credentials, but errors never quote the input,
+//! because a user may have included them anyway.
 
 use larder_core::{Error, Result};
 use rusty_s3::{Bucket, UrlStyle};
 use std::fmt;
 use std::str::FromStr;
 
-/// The region of a URL without one. Most stores other than AWS accept it.
+/// The region used if the URL does not specify one. Most non-AWS stores accept it.
 const DEFAULT_REGION: &str = "us-east-1";
-/// The longest prefix. S3 allows 1,024 bytes for a whole name.
-const PREFIX_MAX_BYTES: usize = 800;
+/// The maximum prefix length. S3 allows 1,024 bytes for a whole object key.
+const MAX_PREFIX_BYTES: usize = 800;
 
 /// A prefix in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=REGION`. Only the bucket is required.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Url {
     bucket: String,
-    /// Has no slash at either end, and may be empty.
+    /// May be empty, and has no leading or trailing slash.
     prefix: String,
     /// `None` for AWS.
     endpoint: Option<String>,
@@ -23,10 +23,10 @@ pub struct S3Url {
 }
 
 impl S3Url {
-    /// Sets the endpoint and the region, each unless the URL has its own. Empty values count as `None`.
+    /// Fills in the endpoint and region if the URL does not specify them. Empty values are treated as `None`.
     ///
     /// # Errors
-    /// `Invalid` if one that is needed is not valid.
+    /// `Invalid` if a default that is used is not valid.
     pub fn with_defaults(mut self, endpoint: Option<&str>, region: Option<&str>) -> Result<Self> {
         if self.endpoint.is_none() {
             self.endpoint = endpoint.filter(|text| !text.is_empty()).map(parse_endpoint).transpose()?;
@@ -42,21 +42,22 @@ impl S3Url {
         self.region.as_deref().unwrap_or(DEFAULT_REGION)
     }
 
-    /// Returns the name of an object in the whole bucket.
+    /// Returns the full object key for `name`, including the prefix.
     pub(super) fn key(&self, name: &str) -> Result<String> {
-        // An empty name would mean the bucket itself, and dots could leave the prefix.
+        // An empty name would address the bucket itself, and `..` could escape the prefix.
         if !is_path(name) {
-            return Err(Error::invalid(format!("{name:?} cannot be the name of an object")));
+            return Err(Error::invalid(format!("{name:?} is not a valid object name")));
         }
         Ok(if self.prefix.is_empty() { name.to_owned() } else { format!("{}/{name}", self.prefix) })
     }
 
-    /// Returns what makes the URLs of requests.
+    /// Returns the bucket handle that builds and signs request URLs.
     pub(super) fn signer(&self) -> Result<Bucket> {
         let region = self.region();
-        let country = if region.starts_with("cn-") { ".cn" } else { "" };
-        let aws = format!("https://s3.{region}.amazonaws.com{country}");
-        // The certificates of AWS cover one label before the host.
+        let domain_suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+        let aws = format!("https://s3.{region}.amazonaws.com{domain_suffix}");
+        // Use a virtual host name only if the bucket name is a single DNS label, because AWS's wildcard
+        // certificates cover only one label in front of the host.
         let is_label = self.bucket.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         let style = if self.endpoint.is_none() && is_label { UrlStyle::VirtualHost } else { UrlStyle::Path };
         let endpoint = self.endpoint.as_ref().unwrap_or(&aws).parse().map_err(|_| bad_endpoint())?;
@@ -69,21 +70,23 @@ impl FromStr for S3Url {
 
     fn from_str(text: &str) -> Result<Self> {
         let Some(rest) = text.trim().strip_prefix("s3://") else {
-            return Err(invalid("the URL of a bucket begins with s3://"));
+            return Err(invalid("a bucket URL must begin with s3://"));
         };
         let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         if bucket.contains(':') && path.contains('@') {
-            return Err(has_credentials());
+            return Err(credentials_error());
         }
         if !is_name(bucket) {
-            return Err(invalid("the name of a bucket has letters, digits, dots and hyphens"));
+            return Err(invalid("a bucket name may contain only letters, digits, dots and hyphens"));
         }
         let prefix = prefix.trim_end_matches(|last: char| last == '/' || last.is_whitespace());
-        if prefix.len() > PREFIX_MAX_BYTES || !(prefix.is_empty() || is_path(prefix)) {
-            return Err(invalid("the prefix is too long, or a part of it is empty or consists of dots"));
+        if prefix.len() > MAX_PREFIX_BYTES || !(prefix.is_empty() || is_path(prefix)) {
+            return Err(invalid(
+                "the prefix is too long, or has a component that is empty or consists of dots",
+            ));
         }
-        // Without this, a forgotten question mark would send the copy to AWS.
+        // Without this check, a forgotten question mark would send the backup to AWS.
         if prefix.contains(['&', '=', '#']) {
             return Err(invalid("a prefix cannot contain &, = or #, and options follow a question mark"));
         }
@@ -94,7 +97,11 @@ impl FromStr for S3Url {
                     url.endpoint = Some(parse_endpoint(value)?);
                 }
                 Some(("region", value)) if url.region.is_none() => url.region = Some(parse_region(value)?),
-                _ => return Err(invalid("the options of a bucket are endpoint and region, each once")),
+                _ => {
+                    return Err(invalid(
+                        "the only options are endpoint and region, and each may appear once",
+                    ));
+                }
             }
         }
         url.signer()?;
@@ -119,10 +126,10 @@ impl fmt::Display for S3Url {
     }
 }
 
-/// Accepts a URL, or a host, which means HTTPS.
+/// Parses an endpoint URL. A bare host name implies HTTPS.
 fn parse_endpoint(text: &str) -> Result<String> {
     if text.contains('@') {
-        return Err(has_credentials());
+        return Err(credentials_error());
     }
     let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
     let endpoint = format!("{scheme}://{}", rest.trim_end_matches('/'));
@@ -132,10 +139,14 @@ fn parse_endpoint(text: &str) -> Result<String> {
 }
 
 fn parse_region(text: &str) -> Result<String> {
-    if is_name(text) { Ok(text.to_owned()) } else { Err(invalid("a region has letters, digits and hyphens")) }
+    if is_name(text) {
+        Ok(text.to_owned())
+    } else {
+        Err(invalid("a region may contain only letters, digits and hyphens"))
+    }
 }
 
-/// Returns true if `text` can name a bucket, a region or an error.
+/// Returns true if `text` is a plausible bucket name, region or error code.
 pub(super) fn is_name(text: &str) -> bool {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     is_plain && text.len() <= 63 && text.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -145,10 +156,10 @@ fn is_path(text: &str) -> bool {
     text.split('/').all(|part| !matches!(part.trim(), "" | "." | "..")) && !text.contains(char::is_control)
 }
 
-fn invalid(what: &str) -> Error {
-    Error::invalid(what).advise(
-        "write s3://BUCKET/PREFIX?region=REGION for AWS, and s3://BUCKET/PREFIX?endpoint=https://HOST for \
-         another store",
+fn invalid(message: &str) -> Error {
+    Error::invalid(message).with_hint(
+        "use s3://BUCKET/PREFIX?region=REGION for AWS, or s3://BUCKET/PREFIX?endpoint=https://HOST for \
+         other stores",
     )
 }
 
@@ -156,9 +167,9 @@ fn bad_endpoint() -> Error {
     invalid("the endpoint is not an HTTP or HTTPS URL")
 }
 
-fn has_credentials() -> Error {
-    Error::invalid("the URL of a bucket must not contain credentials")
-        .advise("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+fn credentials_error() -> Error {
+    Error::invalid("a bucket URL must not contain credentials")
+        .with_hint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 }
 
 #[cfg(test)]
@@ -180,27 +191,27 @@ mod tests {
         ["s3://photos?endpoint=https://example.org/s3", "https://example.org/s3/photos/a/1"],
     ];
 
-    fn place(url: &S3Url) -> String {
+    fn object_url(url: &S3Url) -> String {
         let key = url.key("a/1").expect("the name is valid");
         url.signer().expect("the URL was checked").object_url(&key).to_string()
     }
 
     #[test]
-    fn a_url_names_the_place_of_objects() {
+    fn builds_object_urls() {
         for [text, expected] in VALID {
-            assert_eq!(place(&text.parse().expect(text)), expected);
+            assert_eq!(object_url(&text.parse().expect(text)), expected);
         }
     }
 
     #[test]
-    fn defaults_fill_only_what_a_url_lacks() {
+    fn defaults_do_not_override_the_url() {
         let url: S3Url = "s3://photos?region=own".parse().expect("the URL is valid");
         let url = url.with_defaults(Some("http://host:9000"), Some("other")).expect("they are valid");
         assert_eq!(url.to_string(), "s3://photos?endpoint=http://host:9000&region=own");
     }
 
     #[test]
-    fn wrong_urls_are_refused_and_never_repeated() {
+    fn invalid_urls_are_rejected_without_being_quoted() {
         for text in [
             "https://secret.example/photos",
             "s3://",
@@ -221,17 +232,17 @@ mod tests {
     }
 
     #[test]
-    fn no_name_leaves_the_prefix() {
+    fn names_cannot_escape_the_prefix() {
         let url: S3Url = "s3://photos/p".parse().expect("the URL is valid");
         assert!(["", "/", "..", "a/../..", "a/"].iter().all(|name| url.key(name).is_err()));
     }
 
     #[test]
-    fn no_url_panics_or_changes_when_it_is_shown() {
+    fn fuzzed_urls_round_trip_through_display() {
         larder_testkit::fuzz_text(&VALID.map(|[text, _]| text), |text| {
             if let Ok(url) = text.parse::<S3Url>() {
-                let shown: S3Url = url.to_string().parse().expect("what is shown is valid");
-                assert_eq!(place(&shown), place(&url));
+                let reparsed: S3Url = url.to_string().parse().expect("the displayed URL is valid");
+                assert_eq!(object_url(&reparsed), object_url(&url));
             }
         });
     }

@@ -1,8 +1,9 @@
-//! Tests owners and their tails against a real PostgreSQL, which is killed, paused, replaced and set back.
+//! Tests primary leases and WAL tails against a real PostgreSQL server that gets killed, paused, replaced and
+//! rolled back.
 
+use larder_backends::postgres::{Candidate, LeaseTimes, PrimaryLease, ServerIdentity};
 use larder_core::{ErrorKind, Result};
-use larder_engines::postgres::{Applicant, Candidate, LeaseTimes, Ownership};
-use larder_store::log::copy::{TailRow, TailStore};
+use larder_store::log::backup::{TailRow, TailStore};
 use larder_testkit::Random;
 use larder_testkit::postgres::{Machine, Postgres};
 use std::os::unix::fs::MetadataExt;
@@ -11,14 +12,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Leases are short, but no test depends on a quick machine.
+/// Leases are short, but no test depends on a fast machine.
 const TIMES: LeaseTimes = LeaseTimes {
-    renew: Duration::from_millis(200),
-    valid: Duration::from_millis(800),
-    take_over: Duration::from_secs(1),
-    give_up: Duration::from_secs(120),
+    renew_interval: Duration::from_millis(200),
+    valid_for: Duration::from_millis(800),
+    take_over_after: Duration::from_secs(1),
+    give_up_after: Duration::from_secs(120),
 };
-/// True if a commit waits for the standby.
+/// A query that returns true if a commit is waiting for the standby.
 const COMMIT_WAITS: &str = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 fn postgres() -> Option<Postgres> {
@@ -29,12 +30,17 @@ fn postgres() -> Option<Postgres> {
     server
 }
 
-fn applicant(seat: &str) -> Applicant {
-    Applicant { host: seat.into(), mark: "mark".into(), seat: seat.into(), times: TIMES }
+fn identity(instance_lock: &str) -> ServerIdentity {
+    ServerIdentity {
+        host: instance_lock.into(),
+        fingerprint: "mark".into(),
+        instance_lock: instance_lock.into(),
+        times: TIMES,
+    }
 }
 
-fn candidate(url: &str, applicant: Applicant) -> Candidate {
-    Candidate::new(&url.parse().expect("the URL is valid"), applicant).expect("the candidate is made")
+fn candidate(url: &str, identity: ServerIdentity) -> Candidate {
+    Candidate::new(&url.parse().expect("the URL is valid"), identity).expect("the candidate is created")
 }
 
 fn token() -> [u8; 16] {
@@ -50,29 +56,30 @@ fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(done) = attempt() {
             return done;
         }
-        assert!(started.elapsed() < Duration::from_secs(120), "it has not happened");
+        assert!(started.elapsed() < Duration::from_secs(120), "timed out waiting for the condition");
         let _ = never.recv_timeout(Duration::from_millis(10));
     }
 }
 
-fn take_over(candidate: &mut Candidate) -> Ownership {
-    eventually(|| candidate.watch().and_then(|_| candidate.take_over(0, token())).ok()?)
+fn take_over(candidate: &mut Candidate) -> PrimaryLease {
+    eventually(|| candidate.poll().and_then(|_| candidate.take_over(0, token())).ok()?)
 }
 
-/// Returns an owner whose rows start at 100. The next one takes over at once, because it has the same seat.
-fn first_owner(url: &str) -> Ownership {
-    let owner = take_over(&mut candidate(url, applicant("a")));
-    owner.reset(100).expect("the tail is reset");
-    owner
+/// Returns a primary whose rows start at 100. A successor with the same instance lock can take over
+/// immediately.
+fn first_primary(url: &str) -> PrimaryLease {
+    let lease = take_over(&mut candidate(url, identity("a")));
+    lease.reset(100).expect("the tail is reset");
+    lease
 }
 
 fn row(start: u64, bytes: usize) -> TailRow {
-    TailRow { start, stop: start + bytes as u64, body: vec![start as u8; bytes] }
+    TailRow { start, end: start + bytes as u64, body: vec![start as u8; bytes] }
 }
 
-fn rows(owner: &Ownership, position: u64) -> Vec<TailRow> {
+fn rows(lease: &PrimaryLease, position: u64) -> Vec<TailRow> {
     let mut rows = Vec::new();
-    let read = owner.each_row(position, &mut |row| {
+    let read = lease.for_each_row(position, &mut |row| {
         rows.push(row);
         Ok(())
     });
@@ -80,28 +87,31 @@ fn rows(owner: &Ownership, position: u64) -> Vec<TailRow> {
     rows
 }
 
-fn kind<T>(outcome: Result<T>) -> Option<ErrorKind> {
+fn error_kind<T>(outcome: Result<T>) -> Option<ErrorKind> {
     outcome.err().map(|error| error.kind())
 }
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn the_next_owner_gets_the_rows_and_fences_the_former() {
+fn next_primary_gets_the_rows_and_fences_its_predecessor() {
     let Some(server) = postgres() else { return };
-    let former = first_owner(&server.url());
-    let other_drive = first_owner(&format!("{}?name=other", server.url()));
-    // More than one statement reads or deletes.
+    let former = first_primary(&server.url());
+    let other_drive = first_primary(&format!("{}?name=other", server.url()));
+    // Enough data that reading or deleting it takes more than one statement.
     let stored: Vec<TailRow> = (0..8).map(|n| row(100 + n * (3 << 20), 3 << 20)).collect();
     stored.iter().for_each(|row| former.append(row.clone())().expect("the row is stored"));
-    former.trim(stored[1].stop - 1).expect("rows are deleted");
-    let mut next = candidate(&server.url(), applicant("a"));
-    assert!(next.watch().expect("the row is read").is_vacant, "an owner with the same seat is dead");
-    let next = next.take_over(41, token()).expect("the database answers").expect("the drive is vacant");
-    assert_eq!((former.generation(), next.generation(), next.stop()), (1, 42, stored[7].stop));
-    let late = [former.trim(u64::MAX), former.append(row(next.stop(), 1))(), former.reset(7)];
-    assert_eq!(late.map(kind), [Some(ErrorKind::Unavailable); 3]);
-    assert!(former.end_reason().is_some() && former.lease_left().is_zero());
-    assert!(rows(&next, 0) == stored[1..] && rows(&next, stored[2].stop) == stored[3..]);
+    former.trim(stored[1].end - 1).expect("rows are deleted");
+    let mut next = candidate(&server.url(), identity("a"));
+    assert!(
+        next.poll().expect("the row is read").is_vacant,
+        "a primary with the same instance lock must be dead"
+    );
+    let next = next.take_over(41, token()).expect("the database responds").expect("the drive is vacant");
+    assert_eq!((former.epoch(), next.epoch(), next.initial_end()), (1, 42, stored[7].end));
+    let late = [former.trim(u64::MAX), former.append(row(next.initial_end(), 1))(), former.reset(7)];
+    assert_eq!(late.map(error_kind), [Some(ErrorKind::Unavailable); 3]);
+    assert!(former.end_reason().is_some() && former.remaining().is_zero());
+    assert!(rows(&next, 0) == stored[1..] && rows(&next, stored[2].end) == stored[3..]);
     next.reset(1 << 40).expect("the tail is reset");
     next.append(row(1 << 40, 5))().expect("the row is stored");
     assert_eq!(rows(&next, 0), [row(1 << 40, 5)]);
@@ -110,51 +120,51 @@ fn the_next_owner_gets_the_rows_and_fences_the_former() {
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn take_overs_under_load_leave_no_late_row() {
+fn failovers_under_load_store_exactly_the_acknowledged_rows() {
     let Some(server) = postgres() else { return };
     let mut random = Random::seeded();
-    let mut owner = first_owner(&server.url());
-    let mut rivals = [0; 2].map(|_| candidate(&server.url(), applicant("a")));
+    let mut lease = first_primary(&server.url());
+    let mut rivals = [0; 2].map(|_| candidate(&server.url(), identity("a")));
     let mut start = 100;
     for _ in 0..30 {
-        let (sender, stops) = mpsc::channel();
+        let (sender, acknowledged_ends) = mpsc::channel();
         let wanted = 1 + random.below(8) as usize;
         let next = std::thread::scope(|scope| {
             scope.spawn(|| {
                 let sender = sender;
-                let mut stop = start;
-                while owner.append(row(stop, 4096))().is_ok() {
-                    stop += 4096;
-                    sender.send(stop).expect("the test receives");
+                let mut end = start;
+                while lease.append(row(end, 4096))().is_ok() {
+                    end += 4096;
+                    sender.send(end).expect("the test receives");
                 }
             });
-            assert_eq!(stops.iter().take(wanted).count(), wanted);
-            // Unlike a real candidate, it does not wait until the owner is silent.
+            assert_eq!(acknowledged_ends.iter().take(wanted).count(), wanted);
+            // Unlike a real candidate, the test does not wait for the primary to go silent.
             server.sql("UPDATE larder_drives SET token = ''");
-            rivals.iter_mut().for_each(|rival| drop(rival.watch().expect("the row is read")));
+            rivals.iter_mut().for_each(|rival| drop(rival.poll().expect("the row is read")));
             let taking = rivals.each_mut().map(|rival| scope.spawn(|| rival.take_over(0, token())));
-            let taken = taking.map(|taking| taking.join().expect("no panic").expect("the database answers"));
+            let taken = taking.map(|taking| taking.join().expect("no panic").expect("the database responds"));
             taken.into_iter().flatten().collect::<Vec<_>>()
         });
-        let [next] = <[Ownership; 1]>::try_from(next).ok().expect("exactly one rival takes over");
-        let acknowledged = stops.iter().last().unwrap_or(start + 4096 * wanted as u64);
-        assert_eq!((next.stop(), next.generation()), (acknowledged, owner.generation() + 1));
+        let [next] = <[PrimaryLease; 1]>::try_from(next).ok().expect("exactly one rival takes over");
+        let acknowledged = acknowledged_ends.iter().last().unwrap_or(start + 4096 * wanted as u64);
+        assert_eq!((next.initial_end(), next.epoch()), (acknowledged, lease.epoch() + 1));
         let expected: Vec<TailRow> = (start..acknowledged).step_by(4096).map(|at| row(at, 4096)).collect();
-        assert!(rows(&next, 0) == expected, "the rows are those that were acknowledged");
+        assert!(rows(&next, 0) == expected, "exactly the acknowledged rows are stored");
         start = acknowledged + 1;
         next.reset(start).expect("the tail is reset");
-        owner = next;
+        lease = next;
     }
 }
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn servers_that_start_at_once_make_the_tables_once() {
+fn concurrent_first_starts_create_the_tables_once() {
     let Some(server) = postgres() else { return };
     let url = server.url();
     std::thread::scope(|scope| {
         for _ in 0..6 {
-            scope.spawn(|| eventually(|| candidate(&url, applicant("a")).watch().ok()));
+            scope.spawn(|| eventually(|| candidate(&url, identity("a")).poll().ok()));
         }
     });
     assert_eq!(server.sql("SELECT count(*) FROM larder_schema, larder_drives"), "1");
@@ -162,38 +172,39 @@ fn servers_that_start_at_once_make_the_tables_once() {
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn a_lease_ends_before_another_server_takes_over() {
+fn lease_expires_before_another_server_takes_over() {
     let Some(mut server) = postgres() else { return };
-    let owner = first_owner(&server.url());
+    let lease = first_primary(&server.url());
     server.kill();
-    eventually(|| owner.lease_left().is_zero().then_some(()));
+    eventually(|| lease.remaining().is_zero().then_some(()));
     server.restart();
-    eventually(|| (!owner.lease_left().is_zero()).then_some(()));
-    owner.append(row(100, 1))().expect("the owner goes on");
-    let mut next = candidate(&server.url(), applicant("b"));
-    assert!(!next.watch().expect("the row is read").is_vacant);
+    eventually(|| (!lease.remaining().is_zero()).then_some(()));
+    lease.append(row(100, 1))().expect("the primary continues");
+    let mut next = candidate(&server.url(), identity("b"));
+    assert!(!next.poll().expect("the row is read").is_vacant);
     assert!(next.take_over(0, token()).expect("nothing is sent").is_none());
-    // Only the owner is cut off: the candidate keeps its connection.
-    std::fs::write(server.data().join("pg_hba.conf"), "local all all trust\n").expect("the file is written");
+    // Cut off only the primary. The candidate keeps its connection.
+    std::fs::write(server.data_dir().join("pg_hba.conf"), "local all all trust\n")
+        .expect("the file is written");
     server.sql("SELECT pg_reload_conf()");
-    let end_others = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+    let terminate_others = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                       WHERE application_name = 'larder' AND query NOT LIKE 'SELECT mark%'";
     eventually(|| {
-        server.sql(end_others);
-        next.watch().expect("the row is read").is_vacant.then_some(())
+        server.sql(terminate_others);
+        next.poll().expect("the row is read").is_vacant.then_some(())
     });
-    assert!(owner.lease_left().is_zero());
+    assert!(lease.remaining().is_zero());
 }
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn a_released_drive_is_taken_over_at_once() {
+fn released_drive_can_be_taken_over_immediately() {
     let Some(server) = postgres() else { return };
-    let owner = first_owner(&server.url());
-    owner.release().expect("the drive is released");
-    assert!(owner.lease_left().is_zero() && owner.append(row(100, 1))().is_err());
-    let seen = candidate(&server.url(), applicant("b")).watch().expect("the row is read");
-    assert!(seen.is_vacant && seen.has_copy && seen.host == "a", "{seen:?}");
+    let lease = first_primary(&server.url());
+    lease.release().expect("the drive is released");
+    assert!(lease.remaining().is_zero() && lease.append(row(100, 1))().is_err());
+    let seen = candidate(&server.url(), identity("b")).poll().expect("the row is read");
+    assert!(seen.is_vacant && seen.has_backup && seen.host == "a", "{seen:?}");
 }
 
 #[test]
@@ -202,105 +213,108 @@ fn a_cancelled_commit_counts_only_once_the_standby_has_it() {
     let Some(mut primary) = postgres() else { return };
     let mut standby = primary.start_standby(Machine::default());
     primary.set("synchronous_commit", "off");
-    // No renewal waits in place of the row.
-    let times = LeaseTimes { renew: Duration::from_secs(600), ..TIMES };
+    // Delay lease renewal, so that the commit that waits is the row and not a renewal.
+    let times = LeaseTimes { renew_interval: Duration::from_secs(600), ..TIMES };
     let url = primary.url_with(&standby);
-    let owner = take_over(&mut candidate(&url, Applicant { times, ..applicant("a") }));
-    owner.reset(100).expect("the tail is reset");
+    let lease = take_over(&mut candidate(&url, ServerIdentity { times, ..identity("a") }));
+    lease.reset(100).expect("the tail is reset");
     standby.kill();
-    let stored = owner.append(row(100, 9));
-    for how in ["cancel", "terminate"] {
+    let stored = lease.append(row(100, 9));
+    for action in ["cancel", "terminate"] {
         primary.wait_for(COMMIT_WAITS);
-        let failures = owner.status().failures;
-        primary
-            .sql(&format!("SELECT pg_{how}_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"));
+        let failures = lease.status().failures;
+        primary.sql(&format!(
+            "SELECT pg_{action}_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+        ));
         primary.wait_for("SELECT count(*) = 1 FROM larder_tail");
-        eventually(|| (owner.status().failures > failures).then_some(()));
+        eventually(|| (lease.status().failures > failures).then_some(()));
     }
     primary.wait_for(COMMIT_WAITS);
-    assert_eq!(owner.status().rows, 0, "the row is visible, but only on the primary");
+    assert_eq!(lease.status().rows, 0, "the row is visible, but only on the primary");
     standby.restart();
     stored().expect("the row is stored");
     primary.kill();
     standby.promote();
-    assert_eq!(rows(&owner, 0), [row(100, 9)]);
+    assert_eq!(rows(&lease, 0), [row(100, 9)]);
 }
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn an_owner_goes_on_when_a_silent_primary_is_replaced() {
+fn lease_survives_a_database_failover() {
     let Some(primary) = postgres() else { return };
     let standby = primary.start_standby(Machine::default());
-    let owner = first_owner(&primary.url_with(&standby));
-    owner.append(row(100, 1))().expect("the row is stored");
+    let lease = first_primary(&primary.url_with(&standby));
+    lease.append(row(100, 1))().expect("the row is stored");
     primary.pause();
-    let stored = owner.append(row(101, 1));
+    let stored = lease.append(row(101, 1));
     standby.promote();
     stored().expect("the row is stored");
-    // It still accepts connections, but has no standby.
+    // The old database primary still accepts connections, but has no standby.
     primary.resume();
-    owner.append(row(102, 1))().expect("the row is stored");
+    lease.append(row(102, 1))().expect("the row is stored");
     assert_eq!(standby.sql("SELECT count(*) FROM larder_tail"), "3");
 }
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn a_database_that_was_set_back_or_stays_away_ends_the_owner() {
+fn primary_steps_down_if_the_database_is_rolled_back_or_unreachable() {
     let Some(mut server) = postgres() else { return };
-    let owner = first_owner(&server.url());
-    owner.append(row(100, 1))().expect("the row is stored");
+    let lease = first_primary(&server.url());
+    lease.append(row(100, 1))().expect("the row is stored");
     server.sql("UPDATE larder_drives SET stop = 100; DELETE FROM larder_tail");
-    assert!(eventually(|| owner.end_reason()).contains("set back"));
-    let times = LeaseTimes { give_up: Duration::from_secs(1), ..TIMES };
-    let owner = take_over(&mut candidate(&server.url(), Applicant { times, ..applicant("a") }));
+    assert!(eventually(|| lease.end_reason()).contains("rolled back"));
+    let times = LeaseTimes { give_up_after: Duration::from_secs(1), ..TIMES };
+    let lease = take_over(&mut candidate(&server.url(), ServerIdentity { times, ..identity("a") }));
     server.kill();
-    assert_eq!(kind(owner.append(row(100, 1))()), Some(ErrorKind::Unavailable));
-    assert!(owner.end_reason().is_some());
+    assert_eq!(error_kind(lease.append(row(100, 1))()), Some(ErrorKind::Unavailable));
+    assert!(lease.end_reason().is_some());
 }
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn other_keys_and_later_tables_are_refused() {
+fn rejects_different_keys_and_newer_schemas() {
     let Some(server) = postgres() else { return };
-    let other = || candidate(&server.url(), Applicant { mark: "other".into(), ..applicant("a") });
-    // A server that could not open the copy leaves no mark.
+    let other = || candidate(&server.url(), ServerIdentity { fingerprint: "other".into(), ..identity("a") });
+    // The fingerprint of a server that never stored a backup is not binding, so a server with a different one
+    // can still become primary.
     drop(take_over(&mut other()));
-    let _owner = first_owner(&server.url());
-    assert_eq!(kind(other().watch()), Some(ErrorKind::Invalid));
+    let _primary = first_primary(&server.url());
+    assert_eq!(error_kind(other().poll()), Some(ErrorKind::Invalid));
     server.sql("UPDATE larder_schema SET version = 2; ALTER TABLE larder_drives ADD later int");
-    let mut earlier = candidate(&server.url(), applicant("a"));
-    earlier.watch().expect("tables may grow");
+    let mut earlier = candidate(&server.url(), identity("a"));
+    earlier.poll().expect("the schema may be extended");
     server.sql("UPDATE larder_schema SET oldest = 2");
-    assert_eq!(kind(earlier.take_over(0, token())), Some(ErrorKind::Unsupported));
+    assert_eq!(error_kind(earlier.take_over(0, token())), Some(ErrorKind::Unsupported));
 }
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
-fn passwords_and_certificates_of_databases_are_checked() {
+fn database_passwords_and_certificates_are_verified() {
     let Some(server) = postgres() else { return };
     server.sql("CREATE ROLE guarded LOGIN SUPERUSER PASSWORD 'secret'");
-    let watch = |query: &str, password: &[u8]| {
+    let poll = |query: &str, password: &[u8]| {
         let url = format!("postgres://guarded@{}/postgres?{query}", server.address());
-        let url: larder_engines::postgres::PostgresUrl = url.parse()?;
-        Candidate::new(&url.or_password(password), applicant("a"))?.watch()
+        let url: larder_backends::postgres::PostgresUrl = url.parse()?;
+        Candidate::new(&url.or_password(password), identity("a"))?.poll()
     };
-    eventually(|| watch("", b"secret").ok());
-    assert_eq!(kind(watch("", b"wrong")), Some(ErrorKind::Denied));
-    assert!(watch("sslmode=require", b"secret").is_err(), "the server has no TLS yet");
-    let [certificate, key] = ["server.crt", "server.key"].map(|name| server.data().join(name));
+    eventually(|| poll("", b"secret").ok());
+    assert_eq!(error_kind(poll("", b"wrong")), Some(ErrorKind::Denied));
+    assert!(poll("sslmode=require", b"secret").is_err(), "the server has no TLS yet");
+    let [certificate, key] = ["server.crt", "server.key"].map(|name| server.data_dir().join(name));
     let options = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=db \
                    -addext basicConstraints=critical,CA:FALSE -addext";
     let mut openssl = Command::new("openssl");
     openssl.args(options.split(' ')).arg(format!("subjectAltName=IP:{}", server.address().ip()));
-    let made = openssl.arg("-out").arg(&certificate).arg("-keyout").arg(&key).output().expect("openssl runs");
-    assert!(made.status.success(), "{made:?}");
-    let user = server.data().metadata().expect("the folder exists").uid();
+    let output =
+        openssl.arg("-out").arg(&certificate).arg("-keyout").arg(&key).output().expect("openssl runs");
+    assert!(output.status.success(), "{output:?}");
+    let user = server.data_dir().metadata().expect("the folder exists").uid();
     for file in [&certificate, &key] {
         std::os::unix::fs::chown(file, Some(user), None).expect("the owner is changed");
     }
     server.set("ssl", "on");
-    eventually(|| watch("sslmode=require", b"secret").ok());
+    eventually(|| poll("sslmode=require", b"secret").ok());
     let trusting = format!("sslmode=verify-full&sslrootcert={}", certificate.display());
-    eventually(|| watch(&trusting, b"secret").ok());
-    assert!(watch("sslmode=verify-full", b"secret").is_err(), "the system does not trust it");
+    eventually(|| poll(&trusting, b"secret").ok());
+    assert!(poll("sslmode=verify-full", b"secret").is_err(), "the system does not trust it");
 }

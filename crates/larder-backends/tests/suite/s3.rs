@@ -1,10 +1,10 @@
-//! Tests the S3 client against Garage, the store in memory, and literal answers.
+//! Tests the S3 client against Garage, the in-memory store, and canned responses.
 
 use bytes::Bytes;
+use larder_backends::s3::{S3, S3Credentials};
 use larder_core::stop::Stop;
 use larder_core::{Error, ErrorKind};
-use larder_engines::s3::{S3, S3Credentials};
-use larder_store::log::copy::Objects;
+use larder_store::log::backup::ObjectStore;
 use larder_testkit::Random;
 use larder_testkit::bucket::Bucket;
 use larder_testkit::objects::{Faults, MemoryObjects};
@@ -37,11 +37,11 @@ fn garage() -> Option<Bucket> {
     Some(bucket)
 }
 
-fn explained(error: &Error) -> String {
+fn message_with_hint(error: &Error) -> String {
     format!("{error}: {}", error.hint().unwrap_or_default())
 }
 
-/// Passes each connection to `serve`, one after the other.
+/// Passes each connection to `serve`, one at a time.
 fn listen(serve: impl Fn(TcpStream) -> io::Result<()> + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = listener.local_addr().expect("the address is bound");
@@ -49,27 +49,27 @@ fn listen(serve: impl Fn(TcpStream) -> io::Result<()> + Send + 'static) -> Socke
     address
 }
 
-/// Reads the head of a request without a body, and sends `answer`.
-fn answer(stream: &mut (impl Read + Write), answer: &str) -> io::Result<()> {
+/// Reads the headers of a request that has no body, and sends the given response.
+fn response(stream: &mut (impl Read + Write), response: &str) -> io::Result<()> {
     let mut lines = BufReader::new(&mut *stream).lines();
     while !lines.next().ok_or(io::ErrorKind::UnexpectedEof)??.is_empty() {}
-    stream.write_all(answer.as_bytes())
+    stream.write_all(response.as_bytes())
 }
 
-/// Returns a client of a store that always sends `text`.
-fn answered_with(text: &'static str) -> S3 {
-    client(&Bucket::url_at(listen(move |mut stream| answer(&mut stream, text)), ""))
+/// Returns a client for a store that always responds with `text`.
+fn client_with_response(text: &'static str) -> S3 {
+    client(&Bucket::url_at(listen(move |mut stream| response(&mut stream, text)), ""))
 }
 
-/// Returns the address of a line to `store`. `on_the_way` gets the bytes of both directions.
-fn line_to(store: SocketAddr, on_the_way: fn(&mut [u8])) -> SocketAddr {
-    listen(move |near| {
-        let far = TcpStream::connect(store)?;
-        for (mut from, mut to) in [(near.try_clone()?, far.try_clone()?), (far, near)] {
+/// Starts a TCP proxy to `store` and returns its address. `intercept` sees the bytes in both directions.
+fn proxy_to(store: SocketAddr, intercept: fn(&mut [u8])) -> SocketAddr {
+    listen(move |downstream| {
+        let upstream = TcpStream::connect(store)?;
+        for (mut from, mut to) in [(downstream.try_clone()?, upstream.try_clone()?), (upstream, downstream)] {
             std::thread::spawn(move || {
                 let mut buffer = vec![0; 64 << 10];
                 while let Ok(length @ 1..) = from.read(&mut buffer) {
-                    on_the_way(&mut buffer[..length]);
+                    intercept(&mut buffer[..length]);
                     let _ = to.write_all(&buffer[..length]);
                 }
                 to.shutdown(std::net::Shutdown::Write)
@@ -80,7 +80,7 @@ fn line_to(store: SocketAddr, on_the_way: fn(&mut [u8])) -> SocketAddr {
 }
 
 #[test]
-fn objects_are_stored_read_in_parts_and_deleted() -> larder_core::Result<()> {
+fn put_get_range_and_delete() -> larder_core::Result<()> {
     check_objects(&in_memory())
 }
 
@@ -104,7 +104,7 @@ fn check_objects(bucket: &Bucket) -> larder_core::Result<()> {
 }
 
 #[test]
-fn wrong_settings_are_named_and_never_look_like_no_object() {
+fn wrong_settings_are_reported_and_never_look_like_missing_objects() {
     check_wrong_settings(&in_memory());
 }
 
@@ -121,7 +121,7 @@ fn check_wrong_settings(bucket: &Bucket) {
     for (s3, expected) in cases {
         for result in [s3.get("a", None).map(drop), s3.put("a", "text".into()), s3.delete("a")] {
             let error = result.expect_err(expected);
-            let text = explained(&error);
+            let text = message_with_hint(&error);
             assert!(text.contains(expected) && !text.contains("X-Amz"), "{text}");
             assert_eq!(error.kind() == ErrorKind::Denied, expected.starts_with("AWS"), "{text}");
         }
@@ -129,7 +129,7 @@ fn check_wrong_settings(bucket: &Bucket) {
 }
 
 #[test]
-fn a_store_that_was_killed_or_paused_is_used_again() -> larder_core::Result<()> {
+fn client_recovers_after_an_outage() -> larder_core::Result<()> {
     check_outages(&in_memory())
 }
 
@@ -141,9 +141,9 @@ fn check_outages(bucket: &Bucket) -> larder_core::Result<()> {
     bucket.restart();
     assert_eq!(s3.get("a", None)?, Some("text".into()));
     bucket.pause();
-    let impatient = client(&bucket.url("p")).with_stall(Duration::from_millis(200));
+    let impatient = client(&bucket.url("p")).with_stall_timeout(Duration::from_millis(200));
     for result in [impatient.get("a", None).map(drop), impatient.put("b", vec![0; 16 << 20].into())] {
-        assert!(explained(&result.expect_err("the store is paused")).contains("does not answer"));
+        assert!(message_with_hint(&result.expect_err("the store is paused")).contains("is not responding"));
     }
     bucket.resume();
     assert_eq!(s3.get("a", None)?, Some("text".into()));
@@ -152,7 +152,7 @@ fn check_outages(bucket: &Bucket) -> larder_core::Result<()> {
 
 #[test]
 #[ignore = "needs Garage; tests/run runs it"]
-fn garage_behaves_like_the_store_in_memory() -> larder_core::Result<()> {
+fn garage_behaves_like_the_in_memory_store() -> larder_core::Result<()> {
     let Some(bucket) = garage() else { return Ok(()) };
     check_objects(&bucket)?;
     check_wrong_settings(&bucket);
@@ -160,7 +160,7 @@ fn garage_behaves_like_the_store_in_memory() -> larder_core::Result<()> {
 }
 
 #[test]
-fn passing_faults_are_retried_a_few_times() {
+fn transient_errors_are_retried_a_few_times() {
     let bucket = in_memory();
     let objects = bucket.objects().expect("the store is in memory");
     let s3 = client(&bucket.url(""));
@@ -176,25 +176,25 @@ fn passing_faults_are_retried_a_few_times() {
 }
 
 #[test]
-fn a_call_that_waits_can_be_cancelled() {
+fn blocked_call_can_be_cancelled() {
     let stop = Stop::new();
     let flag = stop.clone();
     let address = listen(move |mut stream| {
         flag.set();
         io::copy(&mut stream, &mut io::sink()).map(drop)
     });
-    let s3 = client(&Bucket::url_at(address, "")).with_stall(Duration::from_secs(3600));
-    let error = stop.during(|| s3.get("a", None)).expect_err("the store never answers");
-    assert!(error.to_string().contains("cancelled"), "{error}");
+    let s3 = client(&Bucket::url_at(address, "")).with_stall_timeout(Duration::from_secs(3600));
+    let error = stop.scope(|| s3.get("a", None)).expect_err("the store never responds");
+    assert!(error.to_string().contains("canceled"), "{error}");
 }
 
 #[test]
 #[ignore = "slow; tests/run runs it"]
-fn a_slow_line_is_not_a_stall() -> larder_core::Result<()> {
+fn slow_connection_does_not_time_out() -> larder_core::Result<()> {
     let bucket = in_memory();
-    // 4 MB/s at most, so that each direction takes twice as long as a stall.
-    let line = line_to(bucket.address(), |_| std::thread::park_timeout(Duration::from_millis(16)));
-    let s3 = client(&Bucket::url_at(line, "")).with_stall(Duration::from_secs(2));
+    // At most 4 MB/s, so that each transfer takes twice as long as the stall timeout.
+    let proxy = proxy_to(bucket.address(), |_| std::thread::park_timeout(Duration::from_millis(16)));
+    let s3 = client(&Bucket::url_at(proxy, "")).with_stall_timeout(Duration::from_secs(2));
     s3.put("a", vec![7; 16 << 20].into())?;
     assert_eq!(s3.get("a", None)?.map(|body| body.len()), Some(16 << 20));
     Ok(())
@@ -202,33 +202,38 @@ fn a_slow_line_is_not_a_stall() -> larder_core::Result<()> {
 
 #[test]
 #[ignore = "needs Garage; tests/run runs it"]
-fn the_store_refuses_an_upload_that_was_changed_on_the_way() {
+fn store_rejects_an_upload_corrupted_in_transit() {
     let Some(bucket) = garage() else { return };
-    let line = line_to(bucket.address(), |bytes| {
+    let proxy = proxy_to(bucket.address(), |bytes| {
         bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = 1)
     });
-    let error = client(&Bucket::url_at(line, "")).put("a", vec![0; 100_000].into()).expect_err("it differs");
+    let error = client(&Bucket::url_at(proxy, ""))
+        .put("a", vec![0; 100_000].into())
+        .expect_err("the checksum does not match");
     assert!(error.to_string().contains("Digest"), "{error}");
-    assert_eq!(client(&bucket.url("")).get("a", None).expect("the store answers"), None);
+    assert_eq!(client(&bucket.url("")).get("a", None).expect("the store responds"), None);
 }
 
 #[test]
 fn a_store_may_ignore_ranges() -> larder_core::Result<()> {
-    let s3 = answered_with("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 6\r\n\r\nabcdef");
+    let s3 = client_with_response("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 6\r\n\r\nabcdef");
     assert_eq!(s3.get("a", Some(2..4))?, Some("cd".into()));
     assert_eq!(s3.get("a", Some(4..9))?, Some("ef".into()));
     Ok(())
 }
 
 #[test]
-fn answers_that_cannot_be_right_are_errors() {
+fn invalid_responses_are_errors() {
     for (text, range) in [
         ("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n", None),
         ("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nabc", None),
         ("HTTP/1.1 200 OK\r\ncontent-length: 99999999999999\r\n\r\nabc", None),
         ("HTTP/1.1 206 Part\r\ncontent-range: bytes 0-1/6\r\ncontent-length: 2\r\n\r\nab", Some(2..4)),
     ] {
-        assert_eq!(answered_with(text).get("a", range).expect_err(text).kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            client_with_response(text).get("a", range).expect_err(text).kind(),
+            ErrorKind::Unavailable
+        );
     }
 }
 
@@ -239,7 +244,7 @@ fn requests_share_a_connection() -> larder_core::Result<()> {
     let address = listen(move |mut stream| {
         counted.fetch_add(1, Ordering::Relaxed);
         let text = "HTTP/1.1 206 Part\r\ncontent-range: bytes 0-1/6\r\ncontent-length: 2\r\n\r\nab";
-        std::thread::spawn(move || while answer(&mut stream, text).is_ok() {});
+        std::thread::spawn(move || while response(&mut stream, text).is_ok() {});
         Ok(())
     });
     let s3 = client(&Bucket::url_at(address, ""));
@@ -250,17 +255,17 @@ fn requests_share_a_connection() -> larder_core::Result<()> {
 }
 
 #[test]
-fn a_task_can_drop_a_client() {
+fn client_can_be_dropped_inside_a_task() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
     runtime.block_on(async { drop(client("s3://bucket?endpoint=http://localhost")) });
 }
 
-/// The test runs itself again, because a process cannot safely change its own environment.
+/// The test re-runs itself in a child process, because a process cannot safely change its own environment.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the second process gets its URL in a variable")]
 fn tls_needs_a_certificate_that_the_system_trusts() -> Result<(), Box<dyn std::error::Error>> {
     if let Ok(url) = std::env::var("LARDER_TEST_BUCKET") {
-        println!("{:?}", client(&url).get("a", None).map_err(|error| explained(&error)));
+        println!("{:?}", client(&url).get("a", None).map_err(|error| message_with_hint(&error)));
         return Ok(());
     }
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
@@ -274,7 +279,7 @@ fn tls_needs_a_certificate_that_the_system_trusts() -> Result<(), Box<dyn std::e
     let address = listen(move |stream| {
         let connection = rustls::ServerConnection::new(Arc::clone(&tls)).map_err(io::Error::other)?;
         let text = "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nsealed";
-        answer(&mut rustls::StreamOwned::new(connection, stream), text)
+        response(&mut rustls::StreamOwned::new(connection, stream), text)
     });
     for (trusted, expected) in [(own.cert, "sealed"), (other.cert, "SSL_CERT_FILE")] {
         let file = tempfile::NamedTempFile::new()?;

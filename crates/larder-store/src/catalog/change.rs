@@ -7,19 +7,20 @@ use serde::{Deserialize, Serialize};
 /// The result of a commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Committed {
-    /// The changes, in order; empty for a repeated [`OpId`](larder_core::OpId).
+    /// The changes, in order. Empty if the commit's [`OpId`](larder_core::OpId) had already been applied.
     pub changes: Vec<CatalogChange>,
     /// The number of nodes and versions that [`Op::PurgeHistory`](super::Op::PurgeHistory) deleted.
     pub purged: usize,
-    /// The position for [`ChunkStore::sync_to`](crate::ChunkStore::sync_to); 0 for the end of the log.
+    /// The log position to pass to [`ChunkStore::sync_to`](crate::ChunkStore::sync_to) to make the commit
+    /// durable. 0 stands for the end of the log.
     pub position: u64,
 }
 
 /// One entry of the change feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogChange {
-    /// `name` in `parent` now names `node`.
-    Named {
+    /// `name` in `parent` now refers to `node`.
+    Linked {
         /// The folder.
         parent: NodeId,
         /// The name.
@@ -27,8 +28,8 @@ pub enum CatalogChange {
         /// The node.
         node: NodeId,
     },
-    /// `name` in `parent`, which led to `node`, is gone.
-    Unnamed {
+    /// `name` in `parent`, which referred to `node`, was removed.
+    Unlinked {
         /// The folder.
         parent: NodeId,
         /// The name.
@@ -40,35 +41,36 @@ pub enum CatalogChange {
     Content(NodeId),
     /// The attributes or extended attributes of `node` changed.
     Attrs(NodeId),
-    /// A versioned record was stored or removed, and is news for this project.
+    /// A versioned record whose changes are reported in this project's feed was stored or removed.
     Record {
         /// The table.
         table: RecordTable,
         /// The key.
         key: Vec<u8>,
     },
-    /// A lock on `node` was taken, or ended before its time.
+    /// A lock on `node` was acquired, or released before it expired.
     Lock(NodeId),
 }
 
-/// The change feed of a [`Catalog`](super::Catalog), and the stamps that are made from it.
+/// The change feed of a [`Catalog`](super::Catalog), and the folder change tokens derived from it.
 pub trait CatalogFeed {
-    /// Returns up to `limit` changes after `after`, and the cursor after the last of them.
+    /// Returns up to `limit` changes after `after`, and the cursor following the last one.
     ///
     /// # Errors
-    /// `Conflict` if the feed no longer reaches back that far: start again from [`CatalogFeed::now`]
-    /// and a listing.
+    /// `Conflict` if the feed no longer reaches back to `after`. Restart from [`CatalogFeed::latest_cursor`]
+    /// and a fresh listing.
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)>;
 
-    /// Returns the cursor after the newest change. It may be a later one each time, also without a change.
-    fn now(&self) -> Result<Cursor>;
+    /// Returns the cursor after the newest change. The cursor may advance between calls even if nothing
+    /// changed.
+    fn latest_cursor(&self) -> Result<Cursor>;
 
-    /// Returns a stamp for each folder. Once anything below a folder has changed, it has a stamp that it
-    /// never had before. Without a change, it nearly always keeps its stamp. `at` is the present time.
+    /// Returns a change token for each folder. After any change below a folder, its token is one it has never
+    /// had before. Without a change, the token almost always stays the same. `at` is the current time.
     ///
     /// # Errors
-    /// `Unsupported` by the mirror of a device.
-    fn stamps(&self, _folders: &[NodeId], _at: Timestamp) -> Result<Vec<u64>> {
-        Err(Error::unsupported("only a server has stamps of folders"))
+    /// `Unsupported` on a device's mirror.
+    fn change_tokens(&self, _folders: &[NodeId], _at: Timestamp) -> Result<Vec<u64>> {
+        Err(Error::unsupported("folder change tokens are only available on a server"))
     }
 }

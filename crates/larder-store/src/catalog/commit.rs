@@ -5,12 +5,12 @@ use super::{
     XattrMode,
 };
 use crate::locks::{LockHolder, LockOp};
-use larder_core::{Head, Name, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp};
+use larder_core::{ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp};
 
 /// The durability of a commit when [`Catalog::commit`](super::Catalog::commit) returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// The commit survives the death of this process; power loss may undo it until the next sync.
+    /// The commit survives a process crash, but a power loss before the next sync may undo it.
     Process,
     /// The commit, and every commit and chunk before it, survives power loss.
     Power,
@@ -23,10 +23,11 @@ pub struct Commit {
     pub at: Timestamp,
     /// Idempotency key: a second commit with the same id changes nothing and succeeds.
     pub op_id: Option<OpId>,
-    /// Preconditions, checked before the first operation; `Conflict` if one fails. With versioned
-    /// records, at most [`RECORD_EXPECTS_MAX`](super::RECORD_EXPECTS_MAX).
-    pub expect: Vec<Expect>,
-    /// The operations; at most [`RECORD_OPS_MAX`](super::RECORD_OPS_MAX) of them put or remove records.
+    /// Preconditions, checked before the first operation. The commit fails with `Conflict` if one does not
+    /// hold. A commit that involves versioned records may have at most
+    /// [`MAX_RECORD_EXPECTS`](super::MAX_RECORD_EXPECTS) preconditions.
+    pub preconditions: Vec<Expect>,
+    /// The operations; at most [`MAX_RECORD_OPS`](super::MAX_RECORD_OPS) of them put or remove records.
     pub ops: Vec<Op>,
     /// The durability that the call waits for.
     pub durability: Durability,
@@ -35,15 +36,16 @@ pub struct Commit {
 impl Commit {
     /// Creates a commit without preconditions or an idempotency key.
     pub fn new(at: Timestamp, ops: Vec<Op>, durability: Durability) -> Self {
-        Self { at, op_id: None, expect: Vec::new(), ops, durability }
+        Self { at, op_id: None, preconditions: Vec::new(), ops, durability }
     }
 
-    /// Returns a commit that succeeds, without effect, only if the operation `id` was carried out.
+    /// Returns a no-op commit that succeeds only if operation `id` has already been applied.
     pub(super) fn probe(id: OpId) -> Self {
-        // A completed operation succeeds whatever its preconditions; for any other id this one never holds.
-        let expect = vec![Expect::Version(NodeId(0), 0)];
+        // This precondition never holds, but preconditions are not checked for an operation that was already
+        // applied.
+        let preconditions = vec![Expect::Version(NodeId(0), 0)];
         let durability = Durability::Process;
-        Self { at: Timestamp(0), op_id: Some(id), expect, ops: Vec::new(), durability }
+        Self { at: Timestamp(0), op_id: Some(id), preconditions, ops: Vec::new(), durability }
     }
 }
 
@@ -52,18 +54,19 @@ impl Commit {
 pub enum Expect {
     /// The node exists and has this version.
     Version(NodeId, u64),
-    /// The name in the folder leads to this node; with `None` the name is free.
+    /// The name in the folder refers to this node, or is unused if `None`.
     Name(NodeId, Name, Option<NodeId>),
     /// The file has this content.
-    Content(NodeId, Head),
-    /// The node is in the tree: neither it nor a folder above it is deleted. `Unavailable` if one of them is
-    /// a folder that is a draft.
+    Content(NodeId, ManifestRoot),
+    /// The node is in the tree: neither the node nor an ancestor is deleted. Fails with `Unavailable` if one
+    /// of them is a draft folder.
     Alive(NodeId),
-    /// The record has this value; with `None` it does not exist.
+    /// The record has this value, or does not exist if `None`.
     Record(RawTable, Vec<u8>, Option<Vec<u8>>),
-    /// The record has this version; with `None` it does not exist. `Invalid` for `None` unless the commit
-    /// puts the record: a database cannot lock a record that does not exist, but adds it only once.
-    Stored {
+    /// The record has this version, or does not exist if `None`. `None` is `Invalid` unless the commit also
+    /// puts the record, because a database cannot lock a missing record but can guarantee that it is inserted
+    /// only once.
+    RecordVersion {
         /// The table.
         table: RecordTable,
         /// The key.
@@ -71,10 +74,11 @@ pub enum Expect {
         /// The version.
         version: Option<RecordVersion>,
     },
-    /// After the commit, [`used_bytes`](super::CatalogOverview::used_bytes) is at most this number, or not
-    /// more than before. `QuotaExceeded` otherwise.
-    Fits(u64),
-    /// No lock prevents this user from making the commit. `Locked` otherwise. Checked before all others.
+    /// After the commit, [`used_bytes`](super::CatalogOverview::used_bytes) is at most this number or has not
+    /// grown. Fails with `QuotaExceeded` otherwise.
+    WithinQuota(u64),
+    /// No lock prevents this user from making the commit. Fails with `Locked` otherwise. Checked before all
+    /// other preconditions.
     Unlocked(LockHolder),
 }
 
@@ -95,23 +99,23 @@ pub struct NewNode {
     pub content: NodeContent,
     /// Last change of content; `None` takes the time of the commit.
     pub mtime: Option<Timestamp>,
-    /// Hidden from other doors. The next start removes it unless [`Op::SetContent`] published it. A folder
-    /// that is a draft does not have its name yet, so mounts do not show the folder or its contents either.
-    /// [`Op::Link`] publishes it.
+    /// Hides the node from other frontends. A draft is removed at the next startup unless [`Op::SetContent`]
+    /// has published it. A draft folder is not linked under its name yet, so even mounts do not show the
+    /// folder or its contents until [`Op::Link`] publishes it.
     pub draft: bool,
 }
 
 impl NewNode {
     /// Returns the node that a commit at `at` creates from these attributes.
-    pub fn named(self, parent: NodeId, name: Name, at: Timestamp) -> Node {
-        let folder = self.kind == NodeKind::Folder;
+    pub fn into_node(self, parent: NodeId, name: Name, at: Timestamp) -> Node {
+        let is_folder = self.kind == NodeKind::Folder;
         Node {
             id: self.id,
             kind: self.kind,
             mode: self.mode,
             uid: self.uid,
             gid: self.gid,
-            nlink: if folder { 2 } else { 1 },
+            nlink: if is_folder { 2 } else { 1 },
             version: 1,
             atime: at,
             mtime: self.mtime.unwrap_or(at),
@@ -125,20 +129,20 @@ impl NewNode {
     }
 }
 
-/// One operation of a commit. A deleted item, or one in a deleted folder, takes no changes: `NotFound`.
+/// One operation of a commit. Changing a deleted item, or an item in a deleted folder, fails with `NotFound`.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Checks a precondition after the operations before it.
+    /// Checks a precondition against the result of the preceding operations.
     Expect(Expect),
     /// Records who makes the commit, for [`author_at`](super::CatalogHistory::author_at). Without it,
     /// the author is unknown.
-    By(Box<Author>),
-    /// Sets other times than that of the commit on nodes that the following operations change. The
-    /// history keeps the time of the commit. A ctime more than
-    /// [`AHEAD_MAX_NS`](super::AHEAD_MAX_NS) ahead of the commit is ignored.
+    SetAuthor(Box<Author>),
+    /// Overrides the timestamps of nodes that the following operations change. The history still records the
+    /// commit time. A ctime more than [`MAX_CLOCK_SKEW_NS`](super::MAX_CLOCK_SKEW_NS) ahead of the commit is ignored.
     SetTimes(Vec<NodeTimes>),
-    /// Creates `node` as `name` in `parent`. Errors: `Exists`; `NotFound` and `NotADirectory` for
-    /// the parent; `Invalid` if another node has or had this id, the history included.
+    /// Creates `node` as `name` in `parent`. Errors: `Exists` if the name is taken; `NotFound` if the parent
+    /// does not exist; `NotADirectory` if the parent is not a folder; `Invalid` if another node, including
+    /// one in the history, has or had this id.
     Create {
         /// The folder.
         parent: NodeId,
@@ -156,43 +160,44 @@ pub enum Op {
         /// The new name.
         name: Name,
     },
-    /// Removes a name. A node that loses its last name moves to the history; a draft is deleted for good.
+    /// Removes a name. A node that loses its last name moves to the history, except that a draft is deleted
+    /// permanently.
     Unlink {
         /// The folder.
         parent: NodeId,
         /// The name.
         name: Name,
         /// The nodes that may be removed.
-        what: Unlink,
+        mode: Unlink,
     },
-    /// Makes a folder a draft: takes its name, so that neither it nor its contents are shown, until
-    /// [`Op::Link`] publishes it. Errors: `Invalid` for another node.
+    /// Turns a folder into a draft by unlinking its name, which hides the folder and its contents until
+    /// [`Op::Link`] publishes it. Errors: `Invalid` for any other node.
     Conceal {
         /// The folder.
         node: NodeId,
     },
-    /// Ends a folder that is a draft. If [`Op::Conceal`] made it one, it moves to the history with its
-    /// contents. Otherwise the next [`Op::PurgeHistory`] deletes it, regardless of its age. Errors: `Invalid`
-    /// for another node.
+    /// Discards a draft folder. If it became a draft through [`Op::Conceal`], it moves to the history with
+    /// its contents. Otherwise the next [`Op::PurgeHistory`] deletes it regardless of age. Errors: `Invalid`
+    /// for any other node.
     Discard {
         /// The folder.
         node: NodeId,
     },
-    /// Takes a deleted node out of the history: it is no longer listed and cannot be restored, and the next
-    /// [`Op::PurgeHistory`] deletes it, regardless of its age. The same applies to the contents of a folder
-    /// and to nodes that were deleted from it, but not to files that still have a name elsewhere. Errors:
-    /// `Invalid` for another node.
+    /// Removes a deleted node from the history. The node is no longer listed, cannot be restored, and is
+    /// deleted by the next [`Op::PurgeHistory`] regardless of age. For a folder, this includes its contents
+    /// and nodes previously deleted from it, but not files that are still linked elsewhere. Errors: `Invalid`
+    /// for any other node.
     Expire {
         /// The node.
         node: NodeId,
     },
-    /// Deletes a previous version of a file for good. Only the time at which the file had it remains in the
-    /// history. A later [`Op::PurgeHistory`] deletes its content, as if this commit had replaced it. Errors:
-    /// `NotFound` if there is no such version.
+    /// Permanently deletes a previous version of a file. The history keeps only the period during which that
+    /// version was current. A later [`Op::PurgeHistory`] deletes the content, as if this commit had replaced
+    /// it. Errors: `NotFound` if there is no such version.
     ExpireVersion {
         /// The file.
         node: NodeId,
-        /// The version of the file at that time.
+        /// The version number to delete.
         version: u64,
     },
     /// Renames a node. Moving a folder below itself is `Invalid`. A replaced node moves to the history.
@@ -216,18 +221,20 @@ pub enum Op {
         /// The file.
         node: NodeId,
         /// The new content.
-        head: Head,
+        root: ManifestRoot,
         /// The new mtime; ctime becomes the time of the commit.
         mtime: Timestamp,
-        /// Marks an intermediate state: if the previous content equals this, it stays readable for
-        /// files that have it open, but is not listed as a version.
-        interim: Option<Head>,
-        /// The content that the writer started from, where it is known. It becomes the precondition at the
-        /// server, because the local content may have been replaced by another client's since.
-        base: Option<Head>,
+        /// Content that was only an intermediate state of the file. If the previous content equals this, it
+        /// stays readable through open handles but is not listed as a version.
+        interim: Option<ManifestRoot>,
+        /// The content that the writer started from, if known. A device sends this to the server as the
+        /// precondition, because the file's current local content may be a newer version from another client,
+        /// which the writer never saw.
+        base: Option<ManifestRoot>,
     },
-    /// Records an idempotency key in addition to [`Commit::op_id`]. Errors: `Exists` if a commit had it.
-    MarkDone(OpId),
+    /// Records an idempotency key in addition to [`Commit::op_id`]. Errors: `Exists` if the key has been used
+    /// before.
+    MarkApplied(OpId),
     /// Sets attributes.
     SetAttrs {
         /// The node.
@@ -235,31 +242,32 @@ pub enum Op {
         /// The attributes.
         attrs: Attrs,
     },
-    /// Sets an extended attribute or a dead property; `None` removes it. `NotFound` if there is none.
+    /// Sets an extended attribute or WebDAV dead property, or removes it if the value is `None`. Errors:
+    /// `NotFound` if the attribute to remove does not exist.
     SetXattr {
         /// The node.
         node: NodeId,
         /// The attribute, with its namespace.
         name: Vec<u8>,
-        /// At most [`XATTR_MAX_BYTES`](larder_core::XATTR_MAX_BYTES).
+        /// At most [`MAX_XATTR_BYTES`](larder_core::MAX_XATTR_BYTES).
         value: Option<Vec<u8>>,
         /// The precondition about an existing value.
         mode: XattrMode,
     },
-    /// Sets or removes a record of the server or device itself.
+    /// Sets or removes a raw record, which holds the server's or device's own state.
     SetRecord {
         /// The table.
         table: RawTable,
         /// At most 255 bytes.
         key: Vec<u8>,
-        /// At most [`RECORD_MAX_BYTES`](super::RECORD_MAX_BYTES).
+        /// At most [`MAX_RECORD_BYTES`](super::MAX_RECORD_BYTES).
         value: Option<Vec<u8>>,
     },
-    /// Takes, renews or ends a lock. The errors are those of [`LockOp`].
+    /// Acquires, renews or releases a lock. See [`LockOp`] for errors.
     Lock(LockOp),
-    /// Adds or replaces a versioned record. Errors: `Exists` if another record has one of its keys in a
-    /// unique index ([`RecordTable::is_unique`]); `Invalid` beyond the limits of [`NewRecord`], and if the
-    /// commit is news for two projects, which includes changes of nodes.
+    /// Inserts or replaces a versioned record. Errors: `Exists` if it collides with another record in a
+    /// unique index ([`RecordTable::is_unique`]); `Invalid` if it exceeds the limits of [`NewRecord`], or if
+    /// the commit would write to the change feeds of two projects (node changes count too).
     Put(Box<NewRecord>),
     /// Removes a versioned record, if there is one.
     Remove {
@@ -268,32 +276,34 @@ pub enum Op {
         /// The key.
         key: Vec<u8>,
     },
-    /// Restores a deleted node with its contents. `NotFound` if it or a folder above was deleted for good.
+    /// Restores a deleted node with its contents. Errors: `NotFound` if the node or an ancestor was
+    /// permanently deleted.
     Undelete {
         /// From [`Deleted::node`](super::Deleted::node).
         node: NodeId,
-        /// The folder and name that it gets; `Exists` if the name is taken.
+        /// The folder and name to restore to. Fails with `Exists` if the name is taken.
         to: Location,
     },
-    /// Gives a node this name if it is not in the tree, because it or a folder above it was
-    /// deleted. Otherwise changes nothing. Errors: `Unavailable` as for [`Expect::Alive`].
+    /// Links a node under this name if the node or an ancestor was deleted. Does nothing if the node is in
+    /// the tree. Errors: `Unavailable` as for [`Expect::Alive`].
     Revive {
         /// The node.
         node: NodeId,
-        /// The folder and name that it gets.
+        /// The folder and name to restore to.
         to: Location,
     },
-    /// Deletes history that ended before `before`: old versions, and deleted nodes with their
-    /// contents. Only garbage collection calls this, before it marks.
+    /// Deletes history older than `before`: old versions, and deleted nodes with their contents. Only garbage
+    /// collection uses this, before its mark phase.
     PurgeHistory {
-        /// The end of the history to delete.
+        /// The cutoff. History that ended before this time is deleted.
         before: Timestamp,
-        /// The same for interim contents.
+        /// The cutoff for interim contents, which are intermediate states of a file that are not listed as
+        /// versions.
         interim_before: Timestamp,
-        /// The most nodes and versions to delete in this commit.
+        /// The maximum number of nodes and versions to delete in this commit.
         limit: usize,
     },
 }
 
-/// The most operations of one commit.
-pub const OPS_MAX: usize = 1_000_000;
+/// The maximum number of operations in a commit.
+pub const MAX_OPS: usize = 1_000_000;

@@ -1,5 +1,5 @@
-//! Converts entries of a device's outbox to the operations that its server commits.
-//! `larder-sync/src/outbox/local.rs` makes the entries. A new kind of step needs both.
+//! Converts a device's outbox entries into the operations that its server commits. The entries are built in
+//! `larder-sync/src/outbox/local.rs`, so a new kind of step must be added in both places.
 
 use super::{
     Attrs, Expect, Location, NewNode, NodeWithXattrs, Op, OutboxEntry, OutboxStep, Removal, Replace, Unlink,
@@ -8,48 +8,49 @@ use super::{
 use larder_core::NodeId;
 use std::collections::HashSet;
 
-/// Returns the operations that the server commits for entries, all of them or none. The preconditions of each
-/// entry are checked before its first operation.
-pub fn commit_of(entries: &[OutboxEntry]) -> Vec<Op> {
+/// Returns the operations that apply `entries` atomically on the server. Each entry's preconditions are
+/// checked before its first operation.
+pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
     let mut ops = Vec::new();
-    // Nodes that need no check: an earlier step creates or restores them, or has the same precondition. Other
-    // commits wait while all folders above a node are read.
-    let mut known = HashSet::new();
+    // Nodes that need no `Alive` check, because an earlier step creates, restores or already checks them. The
+    // check is expensive: it reads all of a node's ancestors while other commits wait.
+    let mut known_alive = HashSet::new();
     for entry in entries {
         if !entry.times.is_empty() {
-            let touched: HashSet<NodeId> = entry.steps.iter().flat_map(|step| step.touches().nodes).collect();
+            let touched: HashSet<NodeId> = entry.steps.iter().flat_map(|step| step.touched().nodes).collect();
             let times = entry.times.iter().filter(|times| touched.contains(&times.node)).copied().collect();
             ops.push(Op::SetTimes(times));
         }
         let mut changes = Vec::new();
         for step in &entry.steps {
             match step {
-                OutboxStep::Create { node, .. } => known.insert(node.node.id),
-                OutboxStep::Undelete { node, .. } => known.insert(*node),
+                OutboxStep::Create { node, .. } => known_alive.insert(node.node.id),
+                OutboxStep::Undelete { node, .. } => known_alive.insert(*node),
                 _ => false,
             };
-            let (expected, changed) = ops_of(step.clone());
-            let is_needed = |expect: &Expect| !matches!(expect, Expect::Alive(id) if !known.insert(*id));
-            ops.extend(expected.into_iter().filter(is_needed).map(Op::Expect));
-            changes.extend(changed);
+            let (preconditions, step_ops) = step_to_ops(step.clone());
+            let is_needed =
+                |expect: &Expect| !matches!(expect, Expect::Alive(id) if !known_alive.insert(*id));
+            ops.extend(preconditions.into_iter().filter(is_needed).map(Op::Expect));
+            changes.extend(step_ops);
         }
         ops.extend(changes);
-        // These may have taken a folder out of the tree.
-        let is_move = |step: &OutboxStep| step.touches().names.len() > 1;
+        // An unlink or move may have removed a folder from the tree.
+        let is_move = |step: &OutboxStep| step.touched().names.len() > 1;
         if entry.steps.iter().any(|step| matches!(step, OutboxStep::Unlink { .. }) || is_move(step)) {
-            known.clear();
+            known_alive.clear();
         }
     }
     ops
 }
 
 /// Returns the preconditions and operations that the server commits for one step.
-pub fn ops_of(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
+pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
     match step {
-        OutboxStep::Create { at, node } => (vec![Expect::Alive(at.0)], create(at, *node)),
-        OutboxStep::Content { node, was, head, mtime } => (
+        OutboxStep::Create { at, node } => (vec![Expect::Alive(at.0)], create_ops(at, *node)),
+        OutboxStep::Content { node, was, head: root, mtime } => (
             [Expect::Alive(node)].into_iter().chain(was.map(|was| Expect::Content(node, was))).collect(),
-            vec![Op::SetContent { node, head, mtime, interim: None, base: None }],
+            vec![Op::SetContent { node, root, mtime, interim: None, base: None }],
         ),
         OutboxStep::Attrs { node, attrs } => (vec![Expect::Alive(node)], vec![Op::SetAttrs { node, attrs }]),
         OutboxStep::Xattr { node, name, value } => {
@@ -61,7 +62,7 @@ pub fn ops_of(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
         OutboxStep::Unlink { at: (parent, name), node, was, what } => {
             let mut expect = vec![Expect::Name(parent, name.clone(), Some(node))];
             expect.extend(was.map(|was| Expect::Content(node, was)));
-            (expect, vec![Op::Unlink { parent, name, what: what.into() }])
+            (expect, vec![Op::Unlink { parent, name, mode: what.into() }])
         }
         OutboxStep::Rename { node, from, to, over } => {
             let mut expect = vec![Expect::Name(from.0, from.1.clone(), Some(node)), Expect::Alive(to.0)];
@@ -71,15 +72,16 @@ pub fn ops_of(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
         }
         OutboxStep::Exchange { a: (a, first), b: (b, second) } => {
             let expect = [(&a, first), (&b, second)];
-            let expect = expect.map(|(spot, node)| Expect::Name(spot.0, spot.1.clone(), Some(node)));
+            let expect =
+                expect.map(|(location, node)| Expect::Name(location.0, location.1.clone(), Some(node)));
             (expect.to_vec(), vec![Op::Exchange { a, b }])
         }
         OutboxStep::Undelete { node, to } => (vec![Expect::Alive(to.0)], vec![Op::Revive { node, to }]),
     }
 }
 
-fn create((parent, name): Location, described: NodeWithXattrs) -> Vec<Op> {
-    let NodeWithXattrs { node, xattrs, .. } = described;
+fn create_ops((parent, name): Location, source: NodeWithXattrs) -> Vec<Op> {
+    let NodeWithXattrs { node, xattrs, .. } = source;
     let id = node.id;
     let attrs = Attrs {
         atime: Some(node.atime),
@@ -109,8 +111,8 @@ fn create((parent, name): Location, described: NodeWithXattrs) -> Vec<Op> {
 }
 
 impl From<Removal> for Unlink {
-    fn from(what: Removal) -> Self {
-        match what {
+    fn from(mode: Removal) -> Self {
+        match mode {
             Removal::File => Unlink::File,
             Removal::Folder => Unlink::EmptyFolder,
             Removal::Tree => Unlink::Tree,
@@ -119,8 +121,8 @@ impl From<Removal> for Unlink {
 }
 
 impl From<Unlink> for Removal {
-    fn from(what: Unlink) -> Self {
-        match what {
+    fn from(mode: Unlink) -> Self {
+        match mode {
             Unlink::File => Removal::File,
             Unlink::EmptyFolder => Removal::Folder,
             Unlink::Tree => Removal::Tree,
@@ -134,9 +136,9 @@ mod tests {
     use larder_core::{Name, NodeContent, NodeKind, OpId, Timestamp};
 
     #[test]
-    fn a_folder_is_checked_once_for_all_that_is_new_in_it() {
+    fn parent_is_checked_once_for_many_creates() {
         let folder = NodeId(7);
-        let create = |number: u64| {
+        let create_step = |number: u64| {
             let at = (folder, Name::new(number.to_string()).expect("the name is valid"));
             let new = NewNode {
                 id: NodeId(number),
@@ -148,12 +150,13 @@ mod tests {
                 mtime: None,
                 draft: false,
             };
-            let node = new.named(at.0, at.1.clone(), Timestamp(1));
+            let node = new.into_node(at.0, at.1.clone(), Timestamp(1));
             OutboxStep::Create { at, node: Box::new(NodeWithXattrs::new(node, Vec::new())) }
         };
-        let entry = |number| OutboxEntry { op_id: OpId(1), steps: vec![create(number)], times: Vec::new() };
+        let entry =
+            |number| OutboxEntry { op_id: OpId(1), steps: vec![create_step(number)], times: Vec::new() };
         let entries: Vec<OutboxEntry> = (100..164).map(entry).collect();
-        let ops = commit_of(&entries);
+        let ops = entries_to_ops(&entries);
         let checks: Vec<&Op> = ops.iter().filter(|op| matches!(op, Op::Expect(_))).collect();
         assert!(matches!(checks[..], [Op::Expect(Expect::Alive(NodeId(7)))]), "{checks:?}");
     }

@@ -1,7 +1,7 @@
-//! Lets a catalog that wraps another one pass calls on to it.
+//! A delegation macro for catalogs that wrap another catalog.
 
-/// Writes those methods of [`Catalog`](crate::Catalog) that only call another catalog. For example,
-/// `forward_catalog!(this => this.inner; node, now)` writes `node` and `now`, which call those of
+/// Generates [`Catalog`](crate::Catalog) methods that delegate to another catalog. For example,
+/// `forward_catalog!(this => this.inner; node, now)` generates `node` and `now` methods that call
 /// `self.inner`. The types in their signatures must be in scope.
 #[macro_export]
 macro_rules! forward_catalog {
@@ -29,11 +29,11 @@ macro_rules! forward_catalog {
     (@records_page $to:tt) => { $crate::forward_catalog! { $to
         records_page(table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>>
     } };
-    (@stored $to:tt) => { $crate::forward_catalog! { $to
-        stored(table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>>
+    (@versioned_record $to:tt) => { $crate::forward_catalog! { $to
+        versioned_record(table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>>
     } };
-    (@stored_page $to:tt) => { $crate::forward_catalog! { $to
-        stored_page(scan: &RecordScan, after: Option<&RecordCursor>, limit: usize)
+    (@versioned_records_page $to:tt) => { $crate::forward_catalog! { $to
+        versioned_records_page(scan: &RecordScan, after: Option<&RecordCursor>, limit: usize)
             -> Result<Vec<(RecordCursor, VersionedRecord)>>
     } };
     (@first_node_from $to:tt) => { $crate::forward_catalog! { $to
@@ -41,28 +41,28 @@ macro_rules! forward_catalog {
     } };
     (@newest_ctime $to:tt) => { $crate::forward_catalog! { $to newest_ctime() -> Result<Timestamp> } };
     (@new_id $to:tt) => { $crate::forward_catalog! { $to new_id() -> Result<NodeId> } };
-    (@was_given $to:tt) => { $crate::forward_catalog! { $to was_given(id: NodeId) -> Result<bool> } };
+    (@was_id_assigned $to:tt) => { $crate::forward_catalog! { $to was_id_assigned(id: NodeId) -> Result<bool> } };
     (@versions_page $to:tt) => { $crate::forward_catalog! { $to
         versions_page(node: NodeId, after: Option<&OldVersion>, limit: usize) -> Result<Vec<OldVersion>>
     } };
     (@deleted_page $to:tt) => { $crate::forward_catalog! { $to
         deleted_page(parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>
     } };
-    (@deleted_as $to:tt) => { $crate::forward_catalog! { $to
-        deleted_as(at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>
+    (@deletions_at $to:tt) => { $crate::forward_catalog! { $to
+        deletions_at(at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>
     } };
     (@all_deleted $to:tt) => { $crate::forward_catalog! { $to
         all_deleted(after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>
     } };
     (@author_at $to:tt) => { $crate::forward_catalog! { $to author_at(time: Timestamp) -> Result<Author> } };
-    (@next_lost_name $to:tt) => { $crate::forward_catalog! { $to
-        next_lost_name(folder: NodeId, after: Option<&Name>) -> Result<Option<Name>>
+    (@next_removed_name $to:tt) => { $crate::forward_catalog! { $to
+        next_removed_name(folder: NodeId, after: Option<&Name>) -> Result<Option<Name>>
     } };
-    (@each_past_change $to:tt) => { $crate::forward_catalog! { $to
-        each_past_change(since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()>
+    (@for_each_past_change $to:tt) => { $crate::forward_catalog! { $to
+        for_each_past_change(since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()>
     } };
-    (@moved_away $to:tt) => { $crate::forward_catalog! { $to
-        moved_away(at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>>
+    (@former_names $to:tt) => { $crate::forward_catalog! { $to
+        former_names(at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>>
     } };
     (@arrivals $to:tt) => { $crate::forward_catalog! { $to
         arrivals(at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>>
@@ -70,20 +70,20 @@ macro_rules! forward_catalog {
     (@changes $to:tt) => { $crate::forward_catalog! { $to
         changes(after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)>
     } };
-    (@now $to:tt) => { $crate::forward_catalog! { $to now() -> Result<Cursor> } };
-    (@stamps $to:tt) => { $crate::forward_catalog! { $to
-        stamps(folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>>
+    (@latest_cursor $to:tt) => { $crate::forward_catalog! { $to latest_cursor() -> Result<Cursor> } };
+    (@change_tokens $to:tt) => { $crate::forward_catalog! { $to
+        change_tokens(folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>>
     } };
     (@locks $to:tt) => { $crate::forward_catalog! { $to locks() -> &LockTable } };
     (@outbox $to:tt) => { $crate::forward_catalog! { $to outbox() -> Option<&dyn Outbox> } };
     (@counts $to:tt) => { $crate::forward_catalog! { $to counts() -> Result<Counts> } };
     (@used_bytes $to:tt) => { $crate::forward_catalog! { $to used_bytes() -> Result<u64> } };
-    (@known_size $to:tt) => { $crate::forward_catalog! { $to known_size() -> Result<KnownSize> } };
+    (@estimate_size $to:tt) => { $crate::forward_catalog! { $to estimate_size() -> Result<SizeEstimate> } };
     (@lookup $to:tt) => { $crate::forward_catalog! { $to
         lookup(parent: NodeId, name: &Name) -> Result<Node>
     } };
-    (@lookup_here $to:tt) => { $crate::forward_catalog! { $to
-        lookup_here(parent: NodeId, name: &Name) -> Result<Node>
+    (@lookup_local $to:tt) => { $crate::forward_catalog! { $to
+        lookup_local(parent: NodeId, name: &Name) -> Result<Node>
     } };
     (@prepare $to:tt) => { $crate::forward_catalog! { $to prepare(ops: &[Op]) -> Result<()> } };
 }

@@ -1,9 +1,10 @@
-//! The records of a catalog's history: earlier versions, and names that nodes lost or got.
+//! The records that make up a catalog's history: earlier versions, deletions and renames.
 
 use larder_core::{Error, Location, Name, Node, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Who made a commit, with the names of that time. The author is unknown if both are `None`.
+/// The author of a commit, with names as of the time of the commit. The author is unknown if both fields are
+/// `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Author {
     /// The name of the user.
@@ -12,7 +13,7 @@ pub struct Author {
     pub device: Option<String>,
 }
 
-/// Gets the folder of a change, and its time.
+/// A callback that receives the folder and time of a change.
 pub type PastChangeVisitor<'a> = dyn FnMut(NodeId, Timestamp) -> Result<()> + 'a;
 
 /// A previous version of a file.
@@ -22,14 +23,15 @@ pub struct OldVersion {
     pub node: Node,
     /// The time at which this content was replaced, or at which the file lost a name while it had this
     /// content. Empty content is recorded only in the second case.
-    pub until: Timestamp,
+    pub ended_at: Timestamp,
 }
 
 impl OldVersion {
-    /// Returns true for a version that was deleted for good. It has no content any more, and only says when
-    /// the file had it. Otherwise, a former path of the file would seem to have had the next content.
+    /// Returns true if this version was permanently deleted. It remains as a tombstone without content that
+    /// records when the version was current. Without the tombstone, a former path of the file would appear to
+    /// have had the next version's content.
     pub fn is_expired(&self) -> bool {
-        // Drafts have no versions.
+        // The draft flag is free to serve as the marker, because drafts have no versions.
         self.node.draft
     }
 }
@@ -45,13 +47,13 @@ pub struct Deleted {
     pub node: NodeId,
     /// When it was deleted.
     pub at: Timestamp,
-    /// True if the node still had other names, so that only this name was removed. Derived from the
-    /// kind of the key.
+    /// True if the node still had other names, so that only this name was removed. This is not serialized,
+    /// but derived from the kind of index key under which the record is stored.
     #[serde(skip)]
-    pub had_others: bool,
+    pub had_other_links: bool,
 }
 
-/// A name that a node left by a move. A name that was deleted is a [`Deleted`].
+/// A name that a node was moved away from. Deleted names are recorded as [`Deleted`] instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerName {
     /// The folder the name was in.
@@ -60,31 +62,33 @@ pub struct FormerName {
     pub name: Name,
     /// The node that had the name. It may be somewhere else now, or deleted.
     pub node: NodeId,
-    /// When the node left the name.
-    pub until: Timestamp,
+    /// When the node was moved away from the name.
+    pub moved_at: Timestamp,
 }
 
-/// The time at which a node got a name that it was not created with. Without such a record, the node has had
-/// the name since it was created or since before the history begins.
+/// Records when a node acquired a name other than the one it was created with. Without such a record, the
+/// node has had the name since its creation or since before the history begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrival {
     /// The node that got the name.
     pub node: NodeId,
     /// The time, by the clock of this catalog.
     pub at: Timestamp,
-    /// The last version of the node before that. Recorded contents up to this version had ended by then.
+    /// The node's last version before it got the name. All recorded contents up to this version had been
+    /// superseded by then.
     pub version: u64,
 }
 
 /// The history of a [`Catalog`](super::Catalog): old versions, deleted nodes, former names and authors.
 pub trait CatalogHistory {
-    /// Returns the previous versions of a file, oldest first, with those that were deleted for good.
+    /// Returns the previous versions of a file, oldest first, including tombstones of permanently deleted
+    /// versions.
     fn versions(&self, node: NodeId) -> Result<Vec<OldVersion>> {
         self.versions_page(node, None, usize::MAX)
     }
 
-    /// Does the same for up to `limit` versions after the version `after`. A file may have millions; see also
-    /// [`versions`](super::versions).
+    /// Returns up to `limit` previous versions after `after`, oldest first. A file can have millions of
+    /// versions; see also [`versions`](super::versions).
     fn versions_page(
         &self,
         node: NodeId,
@@ -92,56 +96,63 @@ pub trait CatalogHistory {
         limit: usize,
     ) -> Result<Vec<OldVersion>>;
 
-    /// Returns all nodes that were deleted from a folder, by name, oldest first; with `name`, only nodes of
-    /// that name. There may be millions, which [`Self::deleted_page`] and [`Self::deleted_as`] return in
-    /// parts.
+    /// Returns all nodes deleted from a folder, sorted by name and then oldest first, optionally filtered by
+    /// `name`. There can be millions; use [`Self::deleted_page`] or [`Self::deletions_at`] to paginate.
     fn deleted(&self, parent: NodeId, name: Option<&Name>) -> Result<Vec<Deleted>> {
         match name {
-            Some(name) => self.deleted_as(&(parent, name.clone()), None, usize::MAX),
+            Some(name) => self.deletions_at(&(parent, name.clone()), None, usize::MAX),
             None => self.deleted_page(parent, None, usize::MAX),
         }
     }
 
-    /// Returns up to `limit` deletions from a folder, by name, oldest first, after `after`.
+    /// Returns up to `limit` deletions from a folder that follow `after`, sorted by name and then oldest
+    /// first.
     fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
 
     /// Returns up to `limit` deletions of a name, oldest first, after `after`.
-    fn deleted_as(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
+    fn deletions_at(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
 
-    /// Returns up to `limit` deletions from all folders after `after`, by folder, then by name, oldest first.
-    /// Names of files that had others are left out.
+    /// Returns up to `limit` deletions after `after` across all folders, sorted by folder, then name, then
+    /// oldest first. Unlinks of files that still had other hard links are omitted.
     ///
     /// # Errors
-    /// `Unsupported` by the mirror of a device.
+    /// `Unsupported` on a device's mirror.
     fn all_deleted(&self, _after: Option<&Deleted>, _limit: usize) -> Result<Vec<Deleted>> {
-        Err(Error::unsupported("only the catalog of a server lists all deletions"))
+        Err(Error::unsupported("only a server can list all deletions"))
     }
 
-    /// Returns the first name after `after` that a node has lost in a folder, also if it got the name back.
+    /// Returns the first name after `after` that was ever removed from a folder, even if the node later got
+    /// the name back.
     ///
     /// # Errors
-    /// `Unsupported` by the mirror of a device.
-    fn next_lost_name(&self, _folder: NodeId, _after: Option<&Name>) -> Result<Option<Name>> {
-        Err(Error::unsupported("only the catalog of a server lists lost names"))
+    /// `Unsupported` on a device's mirror.
+    fn next_removed_name(&self, _folder: NodeId, _after: Option<&Name>) -> Result<Option<Name>> {
+        Err(Error::unsupported("only a server can list removed names"))
     }
 
-    /// Calls `visit` for each change since `since` that the history has, in no particular order.
+    /// Calls `visit` for each change in the history since `since`, in no particular order.
     ///
     /// # Errors
-    /// Same as [`CatalogHistory::next_lost_name`]; errors of `visit`.
-    fn each_past_change(&self, _since: Timestamp, _visit: &mut PastChangeVisitor<'_>) -> Result<()> {
-        Err(Error::unsupported("only the catalog of a server lists past changes"))
+    /// Same as [`CatalogHistory::next_removed_name`], and any error that `visit` returns.
+    fn for_each_past_change(&self, _since: Timestamp, _visit: &mut PastChangeVisitor<'_>) -> Result<()> {
+        Err(Error::unsupported("only a server can list past changes"))
     }
 
-    /// Returns up to `limit` nodes that had a name and were moved away, oldest first, after `after`. Goes
-    /// back as far as the history, and not before the first program version that recorded this.
-    fn moved_away(&self, at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>>;
+    /// Returns up to `limit` moves away from a name, oldest first, after `after`. Covers the retained
+    /// history, except for moves made by Larder versions that did not record them.
+    fn former_names(
+        &self,
+        at: &Location,
+        after: Option<&FormerName>,
+        limit: usize,
+    ) -> Result<Vec<FormerName>>;
 
-    /// Returns when nodes got a name after their creation: up to `limit` times, oldest first, after `after`.
+    /// Returns up to `limit` records of existing nodes acquiring a name, oldest first, after `after`.
     fn arrivals(&self, at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>>;
 
-    /// Returns who made the changes of this time, if that is known. Times are those of commits, and those
-    /// that commits gave to nodes. Goes back as far as the history, and at least a year.
+    /// Returns the author of the changes made at this time, if known. The time is either a commit time or a
+    /// timestamp that a commit set on a node. Authors are retained as long as the history, and for at least a
+    /// year.
     fn author_at(&self, _time: Timestamp) -> Result<Author> {
         Ok(Author::default())
     }

@@ -12,34 +12,42 @@ use std::collections::{HashMap, HashSet};
 pub struct ChangedNode {
     /// The node.
     pub node: NodeId,
-    /// Locks below the node may prevent the change, too.
-    pub deep: bool,
-    /// The operation replaces its content or deletes it, rather than changing attributes or members.
-    pub content: bool,
+    /// True if locks on the node's descendants can also prevent the change.
+    pub affects_descendants: bool,
+    /// True if the operation replaces the content or deletes the node, rather than changing attributes or
+    /// folder entries.
+    pub changes_content: bool,
 }
 
-/// Returns the nodes that `op` changes. Leaves out nodes that do not exist: the commit itself reports them.
+/// Returns the nodes that `op` changes. Nodes that do not exist are left out, because the commit itself
+/// reports an error for them.
 pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
-    let member = |node| ChangedNode { node, deep: false, content: false };
-    // The folder, and the node that the name leads to.
+    let shallow = |node| ChangedNode { node, affects_descendants: false, changes_content: false };
+    // The parent folder, and the node that the name refers to.
     let entry = |parent: NodeId, name: &Name| {
         let node = catalog.lookup(parent, name).ok();
-        let node = node.map(|n| ChangedNode { node: n.id, deep: n.is_folder(), content: true });
-        std::iter::once(member(parent)).chain(node)
+        let node = node.map(|n| ChangedNode {
+            node: n.id,
+            affects_descendants: n.is_folder(),
+            changes_content: true,
+        });
+        std::iter::once(shallow(parent)).chain(node)
     };
     match op {
-        Op::Create { parent, .. } | Op::Link { parent, .. } => vec![member(*parent)],
+        Op::Create { parent, .. } | Op::Link { parent, .. } => vec![shallow(*parent)],
         Op::Unlink { parent, name, .. } => entry(*parent, name).collect(),
         Op::Rename { from, to, .. } | Op::Exchange { a: from, b: to } => {
             entry(from.0, &from.1).chain(entry(to.0, &to.1)).collect()
         }
-        Op::SetContent { node, .. } => vec![ChangedNode { node: *node, deep: false, content: true }],
-        Op::SetAttrs { node, .. } | Op::SetXattr { node, .. } => vec![member(*node)],
-        Op::Undelete { to, .. } | Op::Revive { to, .. } => vec![member(to.0)],
+        Op::SetContent { node, .. } => {
+            vec![ChangedNode { node: *node, affects_descendants: false, changes_content: true }]
+        }
+        Op::SetAttrs { node, .. } | Op::SetXattr { node, .. } => vec![shallow(*node)],
+        Op::Undelete { to, .. } | Op::Revive { to, .. } => vec![shallow(to.0)],
         Op::SetTimes(_)
         | Op::Expect(_)
-        | Op::By(_)
-        | Op::MarkDone(_)
+        | Op::SetAuthor(_)
+        | Op::MarkApplied(_)
         | Op::Conceal { .. }
         | Op::Discard { .. }
         | Op::Expire { .. }
@@ -52,23 +60,23 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
     }
 }
 
-/// Returns the folders above a node up to the root, the nearest first. The list ends early if the node or one
-/// of them is deleted, and is empty if they form a cycle.
-pub fn folders_above(catalog: &dyn Catalog, id: NodeId) -> Result<Vec<NodeId>> {
-    walk_up(id, |at| parent_of(catalog, at))
+/// Returns a node's ancestors, from its parent up to the root. The list is cut short at a deleted node, and
+/// is empty if the ancestors form a cycle.
+pub fn ancestors(catalog: &dyn Catalog, id: NodeId) -> Result<Vec<NodeId>> {
+    walk_up(id, |current| parent_of(catalog, current))
 }
 
-fn walk_up(id: NodeId, mut read: impl FnMut(NodeId) -> Result<Option<NodeId>>) -> Result<Vec<NodeId>> {
-    let mut at = id;
+fn walk_up(id: NodeId, mut read_parent: impl FnMut(NodeId) -> Result<Option<NodeId>>) -> Result<Vec<NodeId>> {
+    let mut current = id;
     let mut folders = Vec::new();
-    while at != NodeId::ROOT
-        && let Some(parent) = read(at)?
+    while current != NodeId::ROOT
+        && let Some(parent) = read_parent(current)?
     {
         folders.push(parent);
-        if folders.len() > name::DEPTH_MAX {
+        if folders.len() > name::MAX_PATH_DEPTH {
             return Ok(Vec::new());
         }
-        at = parent;
+        current = parent;
     }
     Ok(folders)
 }
@@ -83,42 +91,44 @@ fn parent_of(catalog: &dyn Catalog, id: NodeId) -> Result<Option<NodeId>> {
 }
 
 impl LockHolder {
-    /// Checks that no lock prevents this user from changing `node` and, if `deep`, everything below it.
+    /// Checks that no lock prevents this user from changing `node` and, if `deep`, its descendants.
     ///
     /// # Errors
-    /// `Locked` if a lock covers it whose token is not presented, unless it spares the user; errors from the
-    /// index.
-    pub fn may_change(&self, catalog: &dyn Catalog, node: NodeId, deep: bool) -> Result<()> {
+    /// `Locked` if the node is covered by a lock whose token was not presented and that does not exempt the
+    /// user; index errors.
+    pub fn check_change(&self, catalog: &dyn Catalog, node: NodeId, deep: bool) -> Result<()> {
         if catalog.locks().is_empty() {
             return Ok(());
         }
-        let above = folders_above(catalog, node)?;
-        catalog.locks().read(self.uptime).check(self, node, deep, &above)
+        let ancestor_ids = ancestors(catalog, node)?;
+        catalog.locks().read(self.uptime).check(self, node, deep, &ancestor_ids)
     }
 
-    /// Does the same for everything that `ops` change. Reads each folder above them once, because other
-    /// commits may wait, and a copy fills many folders of a deep tree.
+    /// Checks the locks on every node that `ops` change. Each ancestor is read only once, because other
+    /// commits may be waiting and a recursive copy touches many folders of a deep tree.
     ///
     /// # Errors
-    /// Same as [`LockHolder::may_change`].
-    pub fn may_commit(&self, catalog: &dyn Catalog, ops: &[Op]) -> Result<()> {
+    /// Same as [`LockHolder::check_change`].
+    pub fn check_commit(&self, catalog: &dyn Catalog, ops: &[Op]) -> Result<()> {
         if catalog.locks().is_empty() {
             return Ok(());
         }
         let mut checked = HashSet::new();
         let mut parents = HashMap::new();
-        let mut known_parent = |at: NodeId| -> Result<Option<NodeId>> {
-            if let Some(parent) = parents.get(&at) {
+        let mut cached_parent = |current: NodeId| -> Result<Option<NodeId>> {
+            if let Some(parent) = parents.get(&current) {
                 return Ok(*parent);
             }
-            let parent = parent_of(catalog, at)?;
-            parents.insert(at, parent);
+            let parent = parent_of(catalog, current)?;
+            parents.insert(current, parent);
             Ok(parent)
         };
-        for ChangedNode { node, deep, .. } in ops.iter().flat_map(|op| changed_nodes(catalog, op)) {
-            if checked.insert((node, deep)) {
-                let above = walk_up(node, &mut known_parent)?;
-                catalog.locks().read(self.uptime).check(self, node, deep, &above)?;
+        for ChangedNode { node, affects_descendants, .. } in
+            ops.iter().flat_map(|op| changed_nodes(catalog, op))
+        {
+            if checked.insert((node, affects_descendants)) {
+                let ancestor_ids = walk_up(node, &mut cached_parent)?;
+                catalog.locks().read(self.uptime).check(self, node, affects_descendants, &ancestor_ids)?;
             }
         }
         Ok(())

@@ -7,8 +7,8 @@ mod change;
 mod commit;
 mod entry_ops;
 mod forward;
-mod held;
 mod history;
+mod hosted;
 mod lock_targets;
 mod modes;
 mod outbox;
@@ -19,63 +19,63 @@ mod table;
 mod versioned_records;
 
 pub use change::{CatalogChange, CatalogFeed, Committed};
-pub use commit::{Commit, Durability, Expect, NewNode, OPS_MAX, Op};
-pub use entry_ops::{commit_of, ops_of};
-pub use held::{HOLDERS_MAX, HeldContent, Holder};
+pub use commit::{Commit, Durability, Expect, MAX_OPS, NewNode, Op};
+pub use entry_ops::{entries_to_ops, step_to_ops};
 pub use history::{Arrival, Author, CatalogHistory, Deleted, FormerName, OldVersion, PastChangeVisitor};
+pub use hosted::{HostDevice, HostedContent, MAX_HOSTS};
 pub use larder_core::{
-    AHEAD_MAX_NS, Attrs, CREATE_XATTRS_BYTES, Cursor, Location, NodeTimes, NodeWithXattrs, OutboxEntry,
-    OutboxStep, Removal, STEPS_MAX, Touched, XATTR_MAX_BYTES, XATTR_NAME_MAX_BYTES,
+    Attrs, Cursor, Location, MAX_CLOCK_SKEW_NS, MAX_CREATE_XATTRS_BYTES, MAX_STEPS, MAX_XATTR_BYTES,
+    MAX_XATTR_NAME_BYTES, NodeTimes, NodeWithXattrs, OutboxEntry, OutboxStep, Removal, Touched,
 };
-pub use lock_targets::{ChangedNode, changed_nodes, folders_above};
+pub use lock_targets::{ChangedNode, ancestors, changed_nodes};
 pub use modes::{Replace, Unlink, XattrMode};
 pub use outbox::Outbox;
-pub use pages::{DirEntry, PAGE, entries, paged, records, versions, whole_pages};
-pub use size::{CatalogOverview, Counts, KnownSize};
-pub use table::{CatalogRecords, RECORD_MAX_BYTES, RawRecord, RawTable};
+pub use pages::{DirEntry, PAGE_SIZE, entries, paginate, paginate_pages, records, versions};
+pub use size::{CatalogOverview, Counts, SizeEstimate};
+pub use table::{CatalogRecords, MAX_RECORD_BYTES, RawRecord, RawTable};
 pub use versioned_records::{
-    INDEX_KEYS_MAX, IndexKey, NewRecord, RECORD_EXPECTS_MAX, RECORD_KEY_MAX_BYTES, RECORD_OPS_MAX,
-    RECORDS_PAGE_MAX, RecordCursor, RecordRange, RecordScan, RecordTable, RecordVersion, VersionedRecord,
+    IndexKey, MAX_INDEX_KEYS, MAX_RECORD_EXPECTS, MAX_RECORD_KEY_BYTES, MAX_RECORD_OPS, MAX_RECORDS_PER_PAGE,
+    NewRecord, RecordCursor, RecordRange, RecordScan, RecordTable, RecordVersion, VersionedRecord,
 };
 
 use crate::locks::LockTable;
 use larder_core::{ErrorKind, Name, Node, NodeId, OpId, Result};
 
-/// The store of nodes, names and all other data except the bodies of chunks.
+/// The store for nodes, names and all other data except chunk bodies.
 ///
-/// This trait has the tree and the commits. Four others read what else commits store; a `dyn Catalog` has
-/// their methods, too.
+/// This trait covers the file tree and commits. Its four supertraits read the history, records, change feed
+/// and totals, and their methods are available on `dyn Catalog` too.
 ///
 /// # Guarantees
-/// An implementation must give these. The conformance suite in `tests/` checks those that
-/// need no crash.
-/// 1. **A root.** A new catalog has the folder [`NodeId::ROOT`].
-/// 2. **Commits are atomic.** All operations take effect, with their history, records and entries in the
-///    feed, or none does, also after a crash. An error of the disk may leave open which of both happened.
-/// 3. **Commits are serial.** Their effect is that of one after the other. No other commit comes between the
-///    check of an [`Expect`] and the operations, and each operation sees those before it.
-/// 4. **Commits are durable in order.** One that has returned survives what its [`Durability`] says, and so
-///    do all before it.
-/// 5. **A commit with an id happens once.** Its repetition succeeds without effect, whatever it expects. The
-///    id is kept for at least 30 days.
-/// 6. **Reads see complete commits only**, and all that have returned. A call with more than 1,024 results
-///    may also see a part of concurrent commits.
-/// 7. **An id names one node.** No node gets an id that another one has, the history included.
-/// 8. **Versions grow.** Each operation that changes a node raises its version, and no [`RecordVersion`] is
-///    used twice. Only a mirror lowers versions of nodes, to take those of its server.
-/// 9. **The feed has no gaps.** It has each [`CatalogChange`] in the order of the commits. If it no longer
-///    reaches back to a cursor, that is an error.
-/// 10. **Only the purge forgets.** What a commit deletes or replaces stays in the history until
-///     [`Op::PurgeHistory`]. Drafts and empty contents are the exceptions.
+/// Every implementation must provide the following. The conformance suite in `tests/` checks the guarantees
+/// that can be tested without a crash.
+///
+/// - **There is a root.** A new catalog contains the folder [`NodeId::ROOT`].
+/// - **Commits are atomic.** Either all operations take effect, along with their history, records and feed
+///   entries, or none do, even across a crash. After a disk error, the outcome may be unknown.
+/// - **Commits are serializable.** No other commit runs between the check of an [`Expect`] and the
+///   operations, and each operation sees the effects of the preceding ones.
+/// - **Commits become durable in order.** Once a commit returns, it and all earlier commits have its
+///   [`Durability`].
+/// - **A commit with an id is idempotent.** Repeating it succeeds without effect, regardless of its
+///   preconditions. The id is kept for at least 30 days.
+/// - **Reads see only complete commits**, including every commit that has returned. A call with more than
+///   1,024 results may see concurrent commits partially.
+/// - **Node ids are unique.** A node never gets the id of another node, including nodes in the history.
+/// - **Versions increase.** Every operation that changes a node raises its version, and no [`RecordVersion`]
+///   is used twice. Only a mirror lowers node versions, to match its server.
+/// - **The feed has no gaps.** It contains every [`CatalogChange`] in commit order. Reading from a cursor
+///   that the feed no longer reaches is an error.
+/// - **Only a purge discards data.** Whatever a commit deletes or replaces stays in the history until
+///   [`Op::PurgeHistory`], except for drafts and empty contents.
 ///
 /// # Errors
-/// Every call may fail with *errors of the catalog*, which other documentation also calls errors of the
-/// index:
+/// Any call can fail with the following *catalog errors*, also called index errors elsewhere:
 /// - `Corrupt` for damaged data;
-/// - errors of the disk: see [`larder_core::Error::io`];
-/// - `Unavailable` while the index is rebuilt, for changes after a failed sync, and in the mirror of a device
-///   if its server does not answer;
-/// - `Denied` in a mirror whose server no longer accepts the device.
+/// - disk errors (see [`larder_core::Error::io`]);
+/// - `Unavailable` while the index is being rebuilt, for writes after a failed sync, and on a device's mirror
+///   if the server does not respond;
+/// - `Denied` on a mirror whose server no longer accepts the device.
 ///
 /// # Examples
 /// ```rust
@@ -100,9 +100,9 @@ use larder_core::{ErrorKind, Name, Node, NodeId, OpId, Result};
 ///
 /// let parent = NodeId::ROOT;
 /// let name = Name::new("Photos")?;
-/// let expect = vec![Expect::Name(parent, name.clone(), None)]; // only if the name is free
+/// let preconditions = vec![Expect::Name(parent, name.clone(), None)]; // only if the name is free
 /// let ops = vec![Op::Create { parent, name: name.clone(), node: Box::new(node) }];
-/// catalog.commit(Commit { at, op_id: None, expect, ops, durability: Durability::Power })?;
+/// catalog.commit(Commit { at, op_id: None, preconditions, ops, durability: Durability::Power })?;
 /// assert_eq!(catalog.lookup(parent, &name)?.id, id);
 /// # Ok::<(), larder_core::Error>(())
 /// ```
@@ -113,23 +113,23 @@ pub trait Catalog: CatalogHistory + CatalogRecords + CatalogFeed + CatalogOvervi
     /// `NotFound`.
     fn node(&self, id: NodeId) -> Result<Node>;
 
-    /// Returns the node that `name` in `parent` leads to.
+    /// Looks up `name` in `parent`.
     ///
     /// # Errors
     /// `NotFound`; `NotADirectory` if the parent is not a folder.
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node>;
 
-    /// Does the same as [`Catalog::lookup`], but never asks a server: a name that is unknown here counts as
+    /// Like [`Catalog::lookup`], but never contacts a server. A name that is not known locally is reported as
     /// missing.
     ///
     /// # Errors
     /// Same as [`Catalog::lookup`].
-    fn lookup_here(&self, parent: NodeId, name: &Name) -> Result<Node> {
+    fn lookup_local(&self, parent: NodeId, name: &Name) -> Result<Node> {
         self.lookup(parent, name)
     }
 
-    /// Returns the names of a node, sorted, also those in deleted folders. Of a file that a server or an
-    /// earlier version of the program gave several names, it may know only the newest.
+    /// Returns a node's names in sorted order, including names in deleted folders. If a file's hard links
+    /// were created by a server or by an earlier version of Larder, only the newest may be known.
     ///
     /// # Errors
     /// `NotFound`.
@@ -154,11 +154,10 @@ pub trait Catalog: CatalogHistory + CatalogRecords + CatalogFeed + CatalogOvervi
     /// Reserves an id for [`NewNode`].
     fn new_id(&self) -> Result<NodeId>;
 
-    /// Loads the data that a commit of `ops` needs. This may take time, so callers do it before they take
-    /// locks.
+    /// Preloads the data needed to commit `ops`. This can be slow, so callers do it before taking locks.
     ///
     /// # Errors
-    /// Returns errors of the server, if it has to be asked.
+    /// Any error from the server, if a request is needed.
     fn prepare(&self, _ops: &[Op]) -> Result<()> {
         Ok(())
     }
@@ -169,8 +168,8 @@ pub trait Catalog: CatalogHistory + CatalogRecords + CatalogFeed + CatalogOvervi
     /// `Conflict` if an [`Expect`] does not hold; the errors that each [`Op`] names; `NoSpace`.
     fn commit(&self, commit: Commit) -> Result<Committed>;
 
-    /// Returns true if the operation `id` was carried out, as far back as the history goes.
-    fn is_done(&self, id: OpId) -> Result<bool> {
+    /// Returns true if operation `id` has been applied within the retained history.
+    fn is_applied(&self, id: OpId) -> Result<bool> {
         match self.commit(Commit::probe(id)) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == ErrorKind::Conflict => Ok(false),
@@ -178,11 +177,13 @@ pub trait Catalog: CatalogHistory + CatalogRecords + CatalogFeed + CatalogOvervi
         }
     }
 
-    /// Returns the locks of the project. Commits change them: see [`LockOp`](crate::locks::LockOp). The drive
-    /// that opens the catalog loads those of an earlier process, because it has the clocks.
+    /// Returns the project's locks, which commits modify through [`LockOp`](crate::locks::LockOp). Locks
+    /// persisted by an earlier process are loaded by the drive that opens the catalog, because loading them
+    /// requires the drive's clocks.
     fn locks(&self) -> &LockTable;
 
-    /// Returns the outbox if this is a mirror of a server's catalog, which other clients change at any time.
+    /// Returns the outbox if this catalog is a mirror of a server's catalog. Note that other clients can
+    /// change the server's catalog at any time.
     fn outbox(&self) -> Option<&dyn Outbox> {
         None
     }

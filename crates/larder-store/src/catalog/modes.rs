@@ -1,4 +1,4 @@
-//! How far some operations of a commit may go.
+//! Modes that restrict what rename, unlink and xattr operations may replace or remove.
 
 /// The nodes that a rename may replace at its destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -7,7 +7,7 @@ pub enum Replace {
     Nothing,
     /// The same as rename(2): a file replaces a file, and a folder replaces an empty folder.
     Posix,
-    /// Anything, folders with their contents. RFC 4918 § 9.9.3 Overwrite: T.
+    /// Any node, including a folder with its contents. RFC 4918 § 9.9.3 Overwrite: T.
     Tree,
 }
 
@@ -22,7 +22,8 @@ pub enum Unlink {
     Tree,
 }
 
-/// The precondition of [`Op::SetXattr`](super::Op::SetXattr) about an existing value. Source: setxattr(2).
+/// Whether [`Op::SetXattr`](super::Op::SetXattr) requires the attribute to exist or to be absent. Source:
+/// setxattr(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum XattrMode {
     /// Creates or replaces.

@@ -1,29 +1,30 @@
-//! What a drive has to know about the changes that its server has not acknowledged. `larder-sync` stores and
-//! sends them.
+//! A drive's view of the changes that its server has not acknowledged yet. `larder-sync` stores and sends
+//! them.
 
 use larder_core::{NodeId, Result};
 
 /// The outbox of a device, as its drive sees it.
 pub trait Outbox {
-    /// Checks that users may change something on this device. What programs have written before can be
-    /// committed in any case.
+    /// Checks that new changes are allowed on this device. Data that applications have already written can
+    /// always be committed.
     ///
     /// # Errors
-    /// `ReadOnly` if the user of the device may only read at the server; `Unavailable` until the server has
+    /// `ReadOnly` if the device's user has read-only access on the server; `Unavailable` until the server has
     /// granted ids for new files.
     fn check_writable(&self) -> Result<()>;
 
-    /// Checks with the server that it still has the changes that it has acknowledged. It lacks some if it was
-    /// restored from an older backup.
+    /// Verifies that the server still has all the changes it has acknowledged. Some will be missing if the
+    /// server was restored from an older backup.
     ///
     /// # Errors
-    /// `Conflict` if it may lack some, or if this device has yet to compare everything.
+    /// `Conflict` if changes may be missing, or if this device still has to do a full reconciliation.
     fn verify_acknowledged(&self) -> Result<()>;
 
-    /// Returns true if an entry touches the node.
+    /// Returns true if an outbox entry affects the node.
     fn is_queued(&self, node: NodeId) -> Result<bool>;
 
-    /// Returns true if a node lost its last name at the server and not on this device. Unsent content must be
-    /// kept in that case. A node that this device removed stays removed, even if a process has it open.
-    fn is_removed_at_server(&self, node: NodeId) -> Result<bool>;
+    /// Returns true if a node's last name was removed on the server rather than on this device. In that case,
+    /// unsent content must be preserved. A node that this device removed stays removed, even if a process has
+    /// it open.
+    fn was_removed_on_server(&self, node: NodeId) -> Result<bool>;
 }

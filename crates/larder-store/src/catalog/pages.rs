@@ -1,5 +1,5 @@
-//! Iterates over long listings. They are read a page at a time, so that memory stays bounded. Changes in
-//! between may or may not be seen.
+//! Iterators over long listings. They read one page at a time to bound memory use, so concurrent changes may
+//! or may not be visible.
 
 use super::{Catalog, OldVersion, RawRecord, RawTable};
 use larder_core::{Name, Node, NodeId, Result};
@@ -14,32 +14,32 @@ pub struct DirEntry {
 }
 
 /// Entries per page.
-pub const PAGE: usize = 1024;
+pub const PAGE_SIZE: usize = 1024;
 
 /// Iterates over the entries of a folder, drafts included, in byte order of their names. The errors are those
 /// of [`Catalog::list`].
 pub fn entries(catalog: &dyn Catalog, folder: NodeId) -> impl Iterator<Item = Result<DirEntry>> {
-    paged(move |last: Option<&DirEntry>| catalog.list(folder, last.map(|last| &last.name), PAGE))
+    paginate(move |last: Option<&DirEntry>| catalog.list(folder, last.map(|last| &last.name), PAGE_SIZE))
 }
 
 /// Iterates over the previous versions of a file, oldest first. The errors are those of
 /// [`versions_page`](super::CatalogHistory::versions_page).
 pub fn versions(catalog: &dyn Catalog, node: NodeId) -> impl Iterator<Item = Result<OldVersion>> {
-    paged(move |last: Option<&OldVersion>| catalog.versions_page(node, last, PAGE))
+    paginate(move |last: Option<&OldVersion>| catalog.versions_page(node, last, PAGE_SIZE))
 }
 
 /// Iterates over the records of a table, by key. The errors are those of
 /// [`records_page`](super::CatalogRecords::records_page).
 pub fn records(catalog: &dyn Catalog, table: RawTable) -> impl Iterator<Item = Result<RawRecord>> {
-    paged(move |last: Option<&RawRecord>| {
-        catalog.records_page(table, last.map(|(key, _)| key.as_slice()), PAGE)
+    paginate(move |last: Option<&RawRecord>| {
+        catalog.records_page(table, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
     })
 }
 
-/// Iterates over the items of all pages. `read` returns the page after an item, and an empty one at the end.
-/// Nothing follows an error.
-pub fn paged<T: Clone>(read: impl FnMut(Option<&T>) -> Result<Vec<T>>) -> impl Iterator<Item = Result<T>> {
-    whole_pages(read).flat_map(|page| {
+/// Iterates over the items of a paginated listing. `read` returns the page after the given item, or an empty
+/// page at the end. Iteration stops after an error.
+pub fn paginate<T: Clone>(read: impl FnMut(Option<&T>) -> Result<Vec<T>>) -> impl Iterator<Item = Result<T>> {
+    paginate_pages(read).flat_map(|page| {
         let (items, error) = match page {
             Ok(items) => (items, None),
             Err(error) => (Vec::new(), Some(error)),
@@ -48,20 +48,20 @@ pub fn paged<T: Clone>(read: impl FnMut(Option<&T>) -> Result<Vec<T>>) -> impl I
     })
 }
 
-/// Does the same as [`paged`], but returns the items of each page together.
-pub fn whole_pages<T: Clone>(
+/// Like [`paginate`], but yields a page at a time.
+pub fn paginate_pages<T: Clone>(
     mut read: impl FnMut(Option<&T>) -> Result<Vec<T>>,
 ) -> impl Iterator<Item = Result<Vec<T>>> {
     let mut last: Option<T> = None;
-    let mut has_ended = false;
+    let mut is_done = false;
     std::iter::from_fn(move || {
-        if has_ended {
+        if is_done {
             return None;
         }
         let page = read(last.as_ref());
         last = page.as_ref().ok().and_then(|page| page.last().cloned());
-        has_ended = last.is_none();
-        Some(page).filter(|page| page.is_err() || !has_ended)
+        is_done = last.is_none();
+        Some(page).filter(|page| page.is_err() || !is_done)
     })
 }
 
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn pages_are_read_until_one_is_empty() {
         let mut reads = 0;
-        let numbers = paged(|last: Option<&u32>| {
+        let numbers = paginate(|last: Option<&u32>| {
             reads += 1;
             Ok((last.map_or(0, |last| last + 1)..7).take(3).collect())
         });
@@ -82,8 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_follows_an_error() {
-        let numbers = paged(|_: Option<&u32>| Err(Error::unavailable("offline")));
+    fn iteration_stops_after_an_error() {
+        let numbers = paginate(|_: Option<&u32>| Err(Error::unavailable("offline")));
         assert_eq!(numbers.map(|number| number.is_err()).collect::<Vec<bool>>(), [true]);
     }
 }

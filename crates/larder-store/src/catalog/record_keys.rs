@@ -1,58 +1,61 @@
-//! Keys in the tables that hold records of several kinds, and values that several modules know. They are in
-//! one place so that no two features use the same key. [`RawTable`](super::RawTable) describes the other
-//! keys.
+//! Keys for tables that hold several kinds of record, and values shared between modules. They are defined in
+//! one place to prevent collisions between features. [`RawTable`](super::RawTable) documents the keys of
+//! other tables.
 
 /// Keys in [`RawTable::Settings`](super::RawTable::Settings).
 pub mod settings {
-    /// Known time: the newest accepted time, then the newest known time at which a commit was made while the
-    /// clock was behind. 8 bytes each, nanoseconds, big endian; the smallest number means never.
+    /// The known time, as two timestamps: the newest clock reading that was accepted, and the newest known
+    /// time at which a commit was made while the clock was behind. Each is in nanoseconds, as 8 big-endian
+    /// bytes. The smallest possible number means never.
     pub const KNOWN_TIME: &[u8] = b"known-time";
-    /// The accepted time of [`KNOWN_TIME`] that this record belongs to, the uptime at that time, and how much
-    /// of the allowance this boot has used. 8 bytes each, as there. The boot id follows.
+    /// The accepted time in [`KNOWN_TIME`] that this record belongs to, the uptime at that time, and how much
+    /// of the allowance for clock jumps has been used during this boot, followed by the boot id. The numbers
+    /// are 8 bytes each, encoded as in `KNOWN_TIME`.
     pub const KNOWN_UPTIME: &[u8] = b"known-uptime";
     /// The epochs of the change feed, in JSON.
     pub const EPOCHS: &[u8] = b"epochs";
-    /// The last range of ids granted in the regular sequence, in decimal.
+    /// The number of the last node id range that was granted to a device in ascending order, in decimal.
     pub const LAST_RANGE: &[u8] = b"ranges";
-    /// The present stretch of skipped ranges of ids: the next one and the end, in decimal.
+    /// The run of previously skipped id ranges from which ranges are now being granted: the next range and
+    /// the end of the run, in decimal.
     pub const SKIPPED_RANGES: &[u8] = b"ranges-skipped";
 
-    /// The blocks of node ids that have other inode numbers in a mount, in the order of these numbers. 8
-    /// bytes each, big endian.
+    /// The blocks of node ids that a mount remaps to other inode numbers, in inode number order. 8 bytes
+    /// each, big endian.
     pub const INODE_BLOCKS: &[u8] = b"inode-blocks";
 
-    /// The key with which a server seals cursors: 32 bytes.
-    pub const SEAL_KEY: &[u8] = b"seal-key";
+    /// The 32-byte key with which a server encrypts cursors.
+    pub const CURSOR_KEY: &[u8] = b"seal-key";
 
-    /// Digests of the settings with which a server was started last, by their names, in JSON.
-    pub const STARTED_WITH: &[u8] = b"started-with";
+    /// Digests of the settings the server was last started with, keyed by setting name, in JSON.
+    pub const STARTUP_SETTINGS: &[u8] = b"started-with";
 
-    /// What the last scrub of a server found, in JSON.
+    /// The result of the server's last scrub, in JSON.
     pub const LAST_SCRUB: &[u8] = b"last-scrub";
 
-    /// Returns the key of the last range of ids that a device was granted, in decimal.
-    pub fn range_of(device: &str) -> Vec<u8> {
+    /// Returns the key under which the last id range granted to `device` is stored. The value is in decimal.
+    pub fn device_range(device: &str) -> Vec<u8> {
         format!("range-of-{device}").into_bytes()
     }
 
-    /// Returns the key of a part of the nodes that the last restore of many deletions brought back. 8 bytes
-    /// each, big endian.
-    pub fn restored(part: u32) -> Vec<u8> {
+    /// Returns the key for one part of the list of nodes restored by the last bulk restore. The ids are 8
+    /// bytes each, big endian.
+    pub fn restored_nodes(part: u32) -> Vec<u8> {
         format!("restored-{part}").into_bytes()
     }
 
-    /// The limit of the server or mount for downloads, as the user writes it.
+    /// The download rate limit of the server or mount, as entered by the user.
     pub const LIMIT_DOWN: &str = "limit-down";
-    /// The same for uploads.
+    /// The upload rate limit, in the same format.
     pub const LIMIT_UP: &str = "limit-up";
-    /// The same for both directions together.
+    /// The combined rate limit for both directions, in the same format.
     pub const LIMIT_TOTAL: &str = "limit-total";
     /// The network mode of a device, in JSON.
     pub const NETWORK_MODE: &str = "limit-link";
-    /// Prefix of the limits of a user, in JSON. The name follows.
-    pub const LIMITS_OF_USER: &str = "limit-user/";
-    /// Prefix of the limits of a device, in JSON. The id follows.
-    pub const LIMITS_OF_DEVICE: &str = "limit-device/";
+    /// The key prefix for a user's rate limits, followed by the user name. The value is JSON.
+    pub const USER_LIMITS_PREFIX: &str = "limit-user/";
+    /// The key prefix for a device's rate limits, followed by the device id. The value is JSON.
+    pub const DEVICE_LIMITS_PREFIX: &str = "limit-device/";
 }
 
 /// Keys in [`RawTable::Mirror`](super::RawTable::Mirror). The keys of folders are 8 bytes long.
@@ -63,6 +66,6 @@ pub mod mirror {
 
 /// Keys in [`RawTable::Rules`](super::RawTable::Rules).
 pub mod rules {
-    /// On a device: its own rules. On a server, the keys are ids of devices.
-    pub const OWN: &[u8] = b"own";
+    /// The key under which a device stores its own rules. On a server, the keys are device ids instead.
+    pub const LOCAL: &[u8] = b"own";
 }

@@ -1,4 +1,4 @@
-//! The size of a catalog, and its growth by operations.
+//! Catalog totals, and how operations add to them.
 
 use super::Op;
 use larder_core::{Error, Location, NodeContent, NodeId, Result, Timestamp};
@@ -14,40 +14,40 @@ pub struct Counts {
 }
 
 impl std::iter::Sum for Counts {
-    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, one| Self {
-            nodes: sum.nodes.saturating_add(one.nodes),
-            allocated_bytes: sum.allocated_bytes.saturating_add(one.allocated_bytes),
+    fn sum<I: Iterator<Item = Self>>(iter: I) -> Self {
+        iter.fold(Self::default(), |sum, counts| Self {
+            nodes: sum.nodes.saturating_add(counts.nodes),
+            allocated_bytes: sum.allocated_bytes.saturating_add(counts.allocated_bytes),
         })
     }
 }
 
 /// An upper bound of the size of a catalog's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KnownSize {
-    /// [`CatalogOverview::used_bytes`], with deleted files that were not counted yet. So
-    /// it is never too small.
+pub struct SizeEstimate {
+    /// [`CatalogOverview::used_bytes`] plus any deleted files that have not been subtracted yet, so it is
+    /// never an underestimate.
     pub used_bytes: u64,
-    /// True if no deleted file is among them.
+    /// True if `used_bytes` includes no deleted files.
     pub is_exact: bool,
 }
 
 impl Op {
     /// Returns the size of the content that the operation stores, without holes; 0 if it stores none.
     pub fn content_bytes(&self) -> u64 {
-        let head = match self {
+        let root = match self {
             Self::Create { node, .. } => match &node.content {
-                NodeContent::File(head) => Some(head),
+                NodeContent::File(root) => Some(root),
                 _ => None,
             },
-            Self::SetContent { head, .. } => Some(head),
+            Self::SetContent { root, .. } => Some(root),
             _ => None,
         };
-        head.map_or(0, |head| head.allocated_bytes)
+        root.map_or(0, |root| root.allocated_bytes)
     }
 
     /// Returns the node that the operation restores if it is deleted.
-    pub fn restored(&self) -> Option<NodeId> {
+    pub fn restored_node(&self) -> Option<NodeId> {
         match self {
             Self::Undelete { node, .. } | Self::Revive { node, .. } => Some(*node),
             _ => None,
@@ -55,34 +55,35 @@ impl Op {
     }
 }
 
-/// What concerns a [`Catalog`](super::Catalog) as a whole: its size, and searches across all folders.
+/// Queries over a whole [`Catalog`](super::Catalog): totals, and scans across all folders.
 pub trait CatalogOverview {
     /// Returns the size of the catalog, without a scan.
     fn counts(&self) -> Result<Counts>;
 
-    /// Returns [`Counts::allocated_bytes`] without the files that are deleted and only in the history. The
-    /// first call reads every node; a later one reads the folders that were deleted since, or every node
-    /// again if something was restored.
+    /// Returns [`Counts::allocated_bytes`] excluding deleted files that exist only in the history. The first
+    /// call scans every node. Later calls scan only the folders deleted since, unless something was restored,
+    /// which requires another full scan.
     fn used_bytes(&self) -> Result<u64>;
 
     /// Returns an upper bound of [`CatalogOverview::used_bytes`] without a scan.
-    fn known_size(&self) -> Result<KnownSize> {
-        Ok(KnownSize { used_bytes: self.counts()?.allocated_bytes, is_exact: false })
+    fn estimate_size(&self) -> Result<SizeEstimate> {
+        Ok(SizeEstimate { used_bytes: self.counts()?.allocated_bytes, is_exact: false })
     }
 
-    /// Returns up to `limit` names after `after`, sorted by folder and then in byte order. Names in deleted
+    /// Returns up to `limit` names after `after`, sorted by folder and then bytewise. Names in deleted
     /// folders and names of drafts are included.
     ///
     /// # Errors
-    /// `Unsupported` by the mirror of a device, and by a view that hides names.
+    /// `Unsupported` on a device's mirror, and on a view that hides names.
     fn all_names(&self, _after: Option<&Location>, _limit: usize) -> Result<Vec<Location>> {
-        Err(Error::unsupported("only the catalog of a server lists all names"))
+        Err(Error::unsupported("only a server can list all names"))
     }
 
-    /// Returns the lowest node id from `from` on, including deleted nodes that the history still holds.
+    /// Returns the lowest node id that is at least `from`, including deleted nodes that the history still
+    /// holds.
     fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>>;
 
-    /// Returns the lowest id from `from` on of a node that may have extended attributes.
+    /// Returns the lowest id that is at least `from` and belongs to a node that may have extended attributes.
     fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
         Ok(Some(from))
     }
@@ -91,12 +92,12 @@ pub trait CatalogOverview {
     /// Reads every node.
     fn newest_ctime(&self) -> Result<Timestamp>;
 
-    /// Returns true if [`new_id`](super::Catalog::new_id) has returned this id, as far as the catalog
-    /// remembers. Reserves none.
+    /// Returns true if [`new_id`](super::Catalog::new_id) has handed out this id, as far as the catalog
+    /// remembers. Does not reserve an id.
     ///
     /// # Errors
-    /// `Unsupported` by the mirror of a device.
-    fn was_given(&self, _id: NodeId) -> Result<bool> {
-        Err(Error::unsupported("only the catalog of a server knows which ids it has assigned"))
+    /// `Unsupported` on a device's mirror.
+    fn was_id_assigned(&self, _id: NodeId) -> Result<bool> {
+        Err(Error::unsupported("only a server knows which ids it has assigned"))
     }
 }

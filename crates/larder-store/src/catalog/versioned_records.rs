@@ -1,24 +1,24 @@
-//! Records of a server about people and projects: accounts, tokens, members, uploads.
+//! A server's records about users and projects, such as accounts, tokens, members and uploads.
 //!
-//! Many requests change them at the same time, so each record has a version, and a commit can depend on it. A
-//! record can be found by its key and by the keys of up to four indexes.
+//! Many requests modify these records concurrently, so each has a version that a commit can use as a
+//! precondition. A record can be looked up by its primary key or by up to four secondary index keys.
 
-use larder_core::{Head, ProjectNumber, Timestamp};
+use larder_core::{ManifestRoot, ProjectNumber, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The longest key of a record, and of a record in an index, in bytes.
-pub const RECORD_KEY_MAX_BYTES: usize = 255;
-/// The most keys that a record has in indexes.
-pub const INDEX_KEYS_MAX: usize = 4;
-/// The most records that one call lists.
-pub const RECORDS_PAGE_MAX: usize = 1000;
-/// The most records that one commit puts or removes.
-pub const RECORD_OPS_MAX: usize = 256;
-/// The most preconditions of a commit with records. Other commits wait while they are checked.
-pub const RECORD_EXPECTS_MAX: usize = 64;
+/// The maximum length of a primary or index key in bytes.
+pub const MAX_RECORD_KEY_BYTES: usize = 255;
+/// The maximum number of index keys per record.
+pub const MAX_INDEX_KEYS: usize = 4;
+/// The maximum number of records returned by one call.
+pub const MAX_RECORDS_PER_PAGE: usize = 1000;
+/// The maximum number of records that one commit puts or removes.
+pub const MAX_RECORD_OPS: usize = 256;
+/// The maximum number of preconditions in a commit with records. Other commits wait while they are checked.
+pub const MAX_RECORD_EXPECTS: usize = 64;
 
-/// Tables of versioned records. The catalog stores their numbers, and the change feed their order: add
-/// tables at the end.
+/// Tables of versioned records. Add new tables only at the end, because the catalog persists their
+/// discriminants and the change feed persists their variant indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum RecordTable {
@@ -26,9 +26,9 @@ pub enum RecordTable {
     Accounts = 1,
     /// Devices and app passwords by the hash of their token.
     Tokens = 2,
-    /// The last use of tokens and sessions, by the key of these.
-    Uses = 3,
-    /// Sessions of browsers by the hash of their cookie.
+    /// The last use of each token and session, under the same key as the token or session.
+    LastUses = 3,
+    /// Browser sessions by the hash of their cookie.
     Sessions = 4,
     /// Projects by number.
     Projects = 5,
@@ -40,14 +40,14 @@ pub enum RecordTable {
     Shares = 8,
     /// The audit log: actions of users and operators, newest first.
     Audit = 9,
-    /// Answers to requests that a client may repeat, by the hash of the request.
-    Repeats = 10,
-    /// Counts on which several records depend, by name.
+    /// Saved responses to requests that a client may retry, by the hash of the request.
+    SavedResponses = 10,
+    /// Counters that enforce limits spanning several records, keyed by counter name.
     Guards = 11,
     /// Uploads that can be resumed, by id.
     Uploads = 12,
-    /// Received pieces of uploads, by the id of the upload and their offset.
-    Pieces = 13,
+    /// Received upload parts, by upload id and offset.
+    UploadParts = 13,
     /// Schedules by id.
     Schedules = 14,
     /// Transfers of files to devices and users, by id.
@@ -56,13 +56,13 @@ pub enum RecordTable {
     TransferEvents = 16,
     /// Passkeys by id.
     Passkeys = 17,
-    /// What pages store for a user, by the name of the user.
+    /// Web UI preferences, by user name.
     Preferences = 18,
 }
 
 impl RecordTable {
-    /// Returns true if each key in `index` belongs to at most one record of the table: the e-mail address and
-    /// the external identity of a user, and the ids of tokens and projects.
+    /// Returns true if each key in `index` belongs to at most one record of the table. The unique indexes are
+    /// those for a user's e-mail address and external identity, and for the ids of tokens and projects.
     pub fn is_unique(self, index: u8) -> bool {
         matches!(
             (self, index),
@@ -71,12 +71,12 @@ impl RecordTable {
     }
 }
 
-/// The version of a record. It grows with each change, and no state of a record ever has that of an earlier
-/// one, even if the record was removed in between or the catalog was restored from a backup.
+/// The version of a record. It increases with each change and is never reused, even if the record is removed
+/// and recreated or the catalog is restored from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RecordVersion(pub u64);
 
-/// The number of an index, and a key that a record has in it. Keys are ordered by their bytes.
+/// An index number and a record's key in that index. Keys are ordered bytewise.
 pub type IndexKey = (u8, Vec<u8>);
 
 /// A record to store.
@@ -84,20 +84,21 @@ pub type IndexKey = (u8, Vec<u8>);
 pub struct NewRecord {
     /// The table.
     pub table: RecordTable,
-    /// At most [`RECORD_KEY_MAX_BYTES`].
+    /// At most [`MAX_RECORD_KEY_BYTES`].
     pub key: Vec<u8>,
-    /// At most [`RECORD_MAX_BYTES`](super::RECORD_MAX_BYTES).
+    /// At most [`MAX_RECORD_BYTES`](super::MAX_RECORD_BYTES).
     pub value: Vec<u8>,
-    /// The keys in indexes: at most [`INDEX_KEYS_MAX`], of at most [`RECORD_KEY_MAX_BYTES`] each.
+    /// The keys in indexes: at most [`MAX_INDEX_KEYS`], of at most [`MAX_RECORD_KEY_BYTES`] each.
     pub indexes: Vec<IndexKey>,
-    /// The time at which the record expires. The catalog only stores it: callers ignore expired records, and
-    /// remove them.
+    /// The time at which the record expires. The catalog only stores this time. It is up to callers to ignore
+    /// expired records and to remove them.
     pub expires: Option<Timestamp>,
-    /// Content that garbage collection keeps as long as the record exists. Until the record is committed, a
-    /// lease must protect each of its chunks, also those that the store had before.
-    pub head: Option<Head>,
+    /// Content that garbage collection retains for as long as the record exists. Until the record is
+    /// committed, a lease must protect all of the content's chunks, including those that were already in the
+    /// store.
+    pub manifest_root: Option<ManifestRoot>,
     /// The project whose change feed reports that the record was stored, and later that it was removed.
-    pub news: Option<ProjectNumber>,
+    pub feed_project: Option<ProjectNumber>,
 }
 
 /// A stored record.
@@ -111,8 +112,8 @@ pub struct VersionedRecord {
     pub expires: Option<Timestamp>,
     /// The value.
     pub value: Vec<u8>,
-    /// [`NewRecord::head`].
-    pub head: Option<Head>,
+    /// [`NewRecord::manifest_root`].
+    pub manifest_root: Option<ManifestRoot>,
 }
 
 /// Which keys a scan returns.
@@ -121,7 +122,7 @@ pub enum RecordRange {
     /// All.
     All,
     /// Only this key.
-    Is(Vec<u8>),
+    Exact(Vec<u8>),
     /// Keys that start with these bytes.
     StartsWith(Vec<u8>),
     /// Keys before this one.
@@ -133,12 +134,12 @@ pub enum RecordRange {
 pub struct RecordScan {
     /// The table.
     pub table: RecordTable,
-    /// The index whose keys `range` means and which gives the order; `None` for the keys of the records.
+    /// The index that `range` applies to and that determines the order. `None` scans by primary key.
     pub index: Option<u8>,
     /// The range.
     pub range: RecordRange,
 }
 
-/// A position in a scan: after one of its records. It is opaque, and valid for the same index only.
+/// An opaque position in a scan, just after one of its records. It is only valid for scans of the same index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordCursor(pub Vec<u8>);

@@ -1,10 +1,10 @@
-//! Who made the changes of which time.
+//! Maps the time of a change to its author.
 //!
-//! A record says whose changes begin at its time, so a user who works alone costs nothing. A commit whose
-//! time is not the newest gets a record for this time only: another one may have overtaken it, the clock may
-//! have been set back, or a device may have sent when it made its changes.
+//! A record names the author of all changes from its time onward, so no records are added while a single user
+//! is working. A commit whose time is not the newest gets a record for that instant only. This happens when
+//! another commit overtook it, the clock was set back, or a device supplied its own timestamps.
 //!
-//! See `docs/decisions/0470-authors-are-found-by-time.md`.
+//! See `docs/decisions/0470-look-up-authors-by-time.md`.
 
 use super::keys;
 use super::txn::Txn;
@@ -13,64 +13,64 @@ use crate::kv::Kv;
 use larder_core::{Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The newest time of a change so far, and its author.
+/// The time and author of the newest change so far.
 #[derive(Serialize, Deserialize)]
 struct LastChange {
     at: Timestamp,
-    by: Author,
+    author: Author,
 }
 
-/// Returns the author of the changes of this time.
-pub(super) fn author_of(kv: &dyn Kv, time: Timestamp) -> Result<Author> {
+/// Returns the author of the changes made at `time`.
+pub(super) fn author_at(kv: &dyn Kv, time: Timestamp) -> Result<Author> {
     let found = kv.scan(keys::AUTHORS, Some(&keys::before_author(time)), 1)?;
-    found.first().map_or_else(|| Ok(Author::default()), |(_, by)| keys::decode(by))
+    found.first().map_or_else(|| Ok(Author::default()), |(_, value)| keys::decode(value))
 }
 
-/// Records who has made this commit, at its own time and at those that it gave to nodes.
-pub(super) fn note_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Result<()> {
-    let is_in_tree =
+/// Records the commit's author, both at the commit time and at the timestamps that the commit set on nodes.
+pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Result<()> {
+    let is_tree_change =
         |change: &CatalogChange| !matches!(change, CatalogChange::Record { .. } | CatalogChange::Lock(_));
-    if !txn.committed.changes.iter().any(is_in_tree) {
+    if !txn.committed.changes.iter().any(is_tree_change) {
         return Ok(());
     }
     let last: Option<LastChange> =
         txn.read(keys::LAST_CHANGE)?.map(|bytes| keys::decode(&bytes)).transpose()?;
-    let by = txn.author.take();
-    if last.is_none() && by.is_none() {
-        // A mirror, whose server knows the authors.
+    let author = txn.author.take();
+    if last.is_none() && author.is_none() {
+        // This is a mirror. Its server tracks the authors.
         return Ok(());
     }
-    let by = by.unwrap_or_default();
-    let mut last = last.unwrap_or(LastChange { at: Timestamp(i64::MIN), by: Author::default() });
+    let author = author.unwrap_or_default();
+    let mut last = last.unwrap_or(LastChange { at: Timestamp(i64::MIN), author: Author::default() });
     times.push(txn.at);
     times.sort_unstable();
     times.dedup();
     for at in times {
         if at <= last.at {
-            insert_author(txn, at, &by)?;
+            insert_author(txn, at, &author)?;
             continue;
         }
-        if last.by != by {
-            txn.write(keys::author(at), Some(keys::encode(&by)));
+        if last.author != author {
+            txn.write(keys::author(at), Some(keys::encode(&author)));
         }
-        last = LastChange { at, by: by.clone() };
+        last = LastChange { at, author: author.clone() };
     }
     txn.write(keys::LAST_CHANGE.to_vec(), Some(keys::encode(&last)));
     Ok(())
 }
 
-/// Records the author of the changes of one moment, between those of others.
-fn insert_author(txn: &mut Txn<'_>, at: Timestamp, by: &Author) -> Result<()> {
-    let before = txn.pairs_after(keys::AUTHORS, &keys::before_author(at), 1)?;
-    let before = before.first().map(|(_, by)| keys::decode::<Author>(by)).transpose()?;
-    let before = before.unwrap_or_default();
-    if before == *by {
+/// Records the author for a single instant, preserving the author of the surrounding period.
+fn insert_author(txn: &mut Txn<'_>, at: Timestamp, author: &Author) -> Result<()> {
+    let previous = txn.pairs_after(keys::AUTHORS, &keys::before_author(at), 1)?;
+    let previous = previous.first().map(|(_, author)| keys::decode::<Author>(author)).transpose()?;
+    let previous = previous.unwrap_or_default();
+    if previous == *author {
         return Ok(());
     }
     let next = keys::author(Timestamp(at.0.saturating_add(1)));
     if txn.read(&next)?.is_none() {
-        txn.write(next, Some(keys::encode(&before)));
+        txn.write(next, Some(keys::encode(&previous)));
     }
-    txn.write(keys::author(at), Some(keys::encode(by)));
+    txn.write(keys::author(at), Some(keys::encode(author)));
     Ok(())
 }

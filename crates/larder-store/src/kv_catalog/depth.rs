@@ -1,80 +1,88 @@
-//! Limits the depth of folders to the number of names in a path, regardless of the order in which folders are
-//! created or moved.
+//! Limits folder nesting to the maximum path depth, regardless of the order in which folders are created or
+//! moved.
 //!
-//! Locks, rules and drafts all walk up from a node, and take a longer way than a path for a cycle. So the
-//! limit has to hold for whole trees, too. Only a commit that moves a folder with subfolders deeper, or
-//! restores a folder, reads that tree for it. Other commits of the project wait meanwhile: 100 ms for 65,000
-//! entries. Folders without subfolders are not read, as their link count shows it.
+//! Locks, rules and drafts all walk up from a node and treat a walk longer than the maximum path as a cycle,
+//! so the limit must also hold when whole trees move. A subtree is scanned only when a commit moves a folder
+//! with subfolders deeper, or restores a folder. The project's other commits wait during the scan, about 100
+//! ms for 65,000 entries. Folders whose link count shows that they have no subfolders are skipped.
 
 use super::keys;
 use super::txn::Txn;
-use crate::catalog::whole_pages;
+use crate::catalog::paginate_pages;
 use crate::kv::KeyValue;
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, name};
 use std::collections::HashSet;
 
-/// One less than the names of a path, so that the contents of the deepest folder have a path.
-const FOLDER_DEPTH_MAX: usize = name::DEPTH_MAX - 1;
-/// More levels than any tree has: beyond it, the folders form a cycle.
-const STEPS_MAX: usize = 65_536;
-const PAGE: usize = 256;
+/// One less than the maximum path depth, so that the entries of the deepest folder still have valid paths.
+const MAX_FOLDER_DEPTH: usize = name::MAX_PATH_DEPTH - 1;
+/// Deeper than any real tree. A longer walk means that the folders form a cycle.
+const MAX_WALK_STEPS: usize = 65_536;
+const PAGE_SIZE: usize = 256;
 
 impl Txn<'_> {
-    /// Calls `visit` for `folder` and the folders above it, without the root. Returns their number.
+    /// Calls `visit` for `folder` and each of its ancestors except the root. Returns the number of folders
+    /// visited.
     ///
     /// # Errors
-    /// `Corrupt` for a cycle of folders; errors from `visit`.
-    pub(super) fn each_above(
+    /// `Corrupt` if the folders form a cycle; errors from `visit`.
+    pub(super) fn walk_to_root(
         &self,
         folder: NodeId,
         mut visit: impl FnMut(NodeId) -> Result<()>,
     ) -> Result<usize> {
-        let mut at = folder;
+        let mut current = folder;
         let mut depth = 0;
-        while at != NodeId::ROOT {
-            visit(at)?;
+        while current != NodeId::ROOT {
+            visit(current)?;
             depth += 1;
-            if depth > STEPS_MAX {
-                return Err(Error::corrupt(format!("folder {folder} lies in a cycle of folders")));
+            if depth > MAX_WALK_STEPS {
+                return Err(Error::corrupt(format!("folder {folder} is part of a cycle of folders")));
             }
-            at = match self.node(at) {
+            current = match self.node(current) {
                 Ok(node) => node.parent,
-                // The server may have moved a mirrored folder below one that is unknown here.
-                Err(error) if error.kind() == ErrorKind::NotFound && at != folder => break,
+                // On a mirror, the server may have moved a folder into a parent that the mirror does not
+                // know.
+                Err(error) if error.kind() == ErrorKind::NotFound && current != folder => break,
                 Err(error) => return Err(error),
             };
         }
         Ok(depth)
     }
 
-    /// Refuses a new folder `id` in `parent` that would lie too deep. Depths are cached, because a copy
-    /// creates many folders while other commits wait.
+    /// Checks that a new folder `id` in `parent` is within the depth limit. Depths are cached, because a
+    /// recursive copy creates many folders while other commits wait.
     ///
     /// # Errors
-    /// `Invalid` if it lies too deep.
-    pub(super) fn may_lie_in(&mut self, parent: NodeId, name: &Name, id: NodeId) -> Result<()> {
+    /// `Invalid` if the folder would be nested too deeply.
+    pub(super) fn check_depth(&mut self, parent: NodeId, name: &Name, id: NodeId) -> Result<()> {
         let depth = self.depth(parent)?;
-        if depth >= FOLDER_DEPTH_MAX {
+        if depth >= MAX_FOLDER_DEPTH {
             return Err(too_deep(name));
         }
         self.depths.extend([(parent, depth), (id, depth + 1)]);
         Ok(())
     }
 
-    /// Returns how many folders lead to `folder`, itself included and the root not.
+    /// Returns the depth of `folder`, where the root has depth 0.
     fn depth(&self, folder: NodeId) -> Result<usize> {
         match self.depths.get(&folder) {
             Some(depth) => Ok(*depth),
-            None => self.each_above(folder, |_| Ok(())),
+            None => self.walk_to_root(folder, |_| Ok(())),
         }
     }
 
-    /// Refuses to put a folder into `to` as `name` if it, or a folder in it, would lie too deep there. It
-    /// always fits if `from`, its present folder, is at least as deep as `to`.
+    /// Checks that moving a folder into `to` as `name` keeps the folder and all its subfolders within the
+    /// depth limit. This always holds if its current parent, `from`, is at least as deep as `to`.
     ///
     /// # Errors
-    /// `Invalid` if it lies too deep.
-    pub(super) fn must_fit(&self, node: &Node, from: Option<NodeId>, to: NodeId, name: &Name) -> Result<()> {
+    /// `Invalid` if a folder would be nested too deeply.
+    pub(super) fn check_move_depth(
+        &self,
+        node: &Node,
+        from: Option<NodeId>,
+        to: NodeId,
+        name: &Name,
+    ) -> Result<()> {
         if !node.is_folder() || from == Some(to) {
             return Ok(());
         }
@@ -87,23 +95,23 @@ impl Txn<'_> {
         let mut folders = vec![(node.id, node.nlink, depth + 1)];
         let mut seen = HashSet::new();
         while let Some((folder, nlink, level)) = folders.pop() {
-            if level > FOLDER_DEPTH_MAX {
+            if level > MAX_FOLDER_DEPTH {
                 return Err(too_deep(name));
             }
             // The link count of a deleted folder does not say how many subfolders it has.
-            let mut left = if nlink == 0 { u32::MAX } else { nlink.saturating_sub(2) };
+            let mut remaining_subfolders = if nlink == 0 { u32::MAX } else { nlink.saturating_sub(2) };
             let prefix = keys::entries(folder);
-            let mut pages = whole_pages(|last: Option<&KeyValue>| {
-                self.pairs_after(&prefix, last.map_or(&prefix[..], |(key, _)| key.as_slice()), PAGE)
+            let mut pages = paginate_pages(|last: Option<&KeyValue>| {
+                self.pairs_after(&prefix, last.map_or(&prefix[..], |(key, _)| key.as_slice()), PAGE_SIZE)
             });
-            while left > 0
+            while remaining_subfolders > 0
                 && let Some(page) = pages.next()
             {
                 for (_, id) in &page? {
                     let child = self.node(keys::decode_id(id)?)?;
                     // While a mirror receives changes one by one, a folder may have two names for a moment.
                     if child.is_folder() && seen.insert(child.id) {
-                        left = left.saturating_sub(1);
+                        remaining_subfolders = remaining_subfolders.saturating_sub(1);
                         folders.push((child.id, child.nlink, level + 1));
                     }
                 }
@@ -114,5 +122,5 @@ impl Txn<'_> {
 }
 
 fn too_deep(name: &Name) -> Error {
-    Error::invalid(format!("{name}: folders would be nested more than {FOLDER_DEPTH_MAX} deep"))
+    Error::invalid(format!("{name}: folders would be nested more than {MAX_FOLDER_DEPTH} deep"))
 }

@@ -1,25 +1,29 @@
-//! Drafts: nodes that no door shows yet. A new file is a draft until its first content is complete, and a
-//! folder while it is filled in several commits. This module also marks nodes that were deleted for good,
-//! which the next purge removes, and decides whether a node is in the tree that doors show.
+//! Drafts: nodes that are not yet visible through the frontends. A new file is a draft until its first
+//! content is complete, and a folder is a draft while it is being filled over several commits.
+//!
+//! This module also marks permanently deleted nodes for the next purge, and determines whether a node is in
+//! the visible tree.
 
 use super::txn::Txn;
-use super::{KvCatalog, PAGE, keys};
+use super::{KvCatalog, PAGE_SIZE, keys};
 use crate::catalog::{Catalog, CatalogChange, Commit, Deleted, Durability, OldVersion, Op, Unlink};
 use crate::kv::Kv;
-use larder_core::{Error, Head, Location, Name, Node, NodeContent, NodeId, Result, Timestamp, name};
+use larder_core::{Error, Location, ManifestRoot, Name, Node, NodeContent, NodeId, Result, Timestamp, name};
 use std::cell::RefCell;
 use std::collections::HashSet;
 
-/// The value of a draft's key if the folder had a name before, and so a history. Others have an empty value.
-const HAD_NAME: &[u8] = b"n";
+/// The value under a draft's key if the folder was previously linked and therefore has history. Other drafts
+/// have an empty value.
+const WAS_LINKED: &[u8] = b"n";
 
-/// Removes the drafts that a crash left. Those of a device stay until it starts a session.
+/// Removes drafts left behind by a crash. On a device this does nothing, because drafts are kept until the
+/// device starts a session.
 pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
     if super::is_mirror(&*catalog.kv)? {
         return Ok(());
     }
     loop {
-        let drafts = catalog.kv.scan(keys::DRAFTS, None, PAGE)?;
+        let drafts = catalog.kv.scan(keys::DRAFTS, None, PAGE_SIZE)?;
         if drafts.is_empty() {
             return Ok(());
         }
@@ -31,63 +35,64 @@ pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
                     return Ok(Op::Discard { node: node.id });
                 }
                 let name = node.name.ok_or_else(|| Error::corrupt("draft without a name"))?;
-                Ok(Op::Unlink { parent: node.parent, name, what: Unlink::File })
+                Ok(Op::Unlink { parent: node.parent, name, mode: Unlink::File })
             })
             .collect::<Result<_>>()?;
         let durability = Durability::Process;
-        catalog.commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability })?;
+        catalog.commit(Commit { at, op_id: None, preconditions: Vec::new(), ops, durability })?;
     }
 }
 
 impl Txn<'_> {
-    /// Makes a folder a draft: takes its name, but keeps the history of that name.
+    /// Turns a folder into a draft by unlinking its name. The history of the name is kept.
     pub(super) fn conceal(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;
         let name = node.name.clone().filter(|_| node.is_folder() && !node.draft && node.nlink > 0);
         let name = name.ok_or_else(|| Error::invalid(format!("node {id} is not a folder with a name")))?;
-        self.unname_node(node.parent, name, &node)?;
-        self.write(keys::draft(id), Some(HAD_NAME.to_vec()));
+        self.unlink_entry(node.parent, name, &node)?;
+        self.write(keys::draft(id), Some(WAS_LINKED.to_vec()));
         node.draft = true;
         self.save_changed(node)
     }
 
-    /// Gives a folder that is a draft its name. Its contents become visible, too.
+    /// Links a draft folder under its name, which makes its contents visible too.
     pub(super) fn publish_folder(&mut self, mut node: Node, to: Location) -> Result<()> {
         if !node.draft {
-            return Err(Error::denied("a folder cannot have a second name"));
+            return Err(Error::denied("cannot hard-link a folder"));
         }
-        self.must_fit(&node, None, to.0, &to.1)?;
-        let had_name = self.had_name(node.id)?;
+        self.check_move_depth(&node, None, to.0, &to.1)?;
+        let was_linked = self.was_linked(node.id)?;
         self.write(keys::draft(node.id), None);
         node.draft = false;
         node.parent = to.0;
         node.name = Some(to.1.clone());
         self.save_changed(node.clone())?;
-        if !had_name {
-            self.arrive(to.0, &to.1, &node);
+        if !was_linked {
+            self.record_arrival(to.0, &to.1, &node);
         }
-        self.name_node(to.0, to.1, &node)
+        self.link_entry(to.0, to.1, &node)
     }
 
-    /// Ends a folder that is a draft. If it had a name before, it returns to the history. Otherwise no user
-    /// has ever seen it, so the next purge deletes it, regardless of the retention of the history.
+    /// Discards a draft folder. If it was previously linked, it returns to the history. Otherwise no user has
+    /// ever seen it, so the next purge deletes it regardless of history retention.
     pub(super) fn discard(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;
         let name = node.name.clone().filter(|_| node.draft && node.is_folder());
-        let name =
-            name.ok_or_else(|| Error::invalid(format!("node {id} is not a folder that is a draft")))?;
-        let had_name = self.had_name(id)?;
+        let name = name.ok_or_else(|| Error::invalid(format!("node {id} is not a draft folder")))?;
+        let was_linked = self.was_linked(id)?;
         self.write(keys::draft(id), None);
         node.draft = false;
-        // A commit that only removes names is accepted on a full disk.
-        self.report(CatalogChange::Unnamed { parent: node.parent, name: name.clone(), node: id });
-        if had_name {
-            // A start does this, perhaps before the clock is right, and the purge deletes what seems old.
+        // Report the discard as the removal of a name, because a commit that only removes names is accepted
+        // on a full disk.
+        self.report(CatalogChange::Unlinked { parent: node.parent, name: name.clone(), node: id });
+        if was_linked {
+            // This runs at startup, possibly before the clock is set. A time in the past would make the purge
+            // delete the folder too early.
             let at = self.at.max(node.ctime);
-            return self.bury(node.parent, name, node, at);
+            return self.mark_deleted(node.parent, name, node, at);
         }
         node.nlink = 0;
-        self.bury_nowhere(node, name)
+        self.mark_for_purge(node, name)
     }
 
     /// Takes a deleted node out of the history, so that the next purge deletes it.
@@ -95,31 +100,32 @@ impl Txn<'_> {
         let node = self.node(id)?;
         let name = node.name.clone().filter(|_| node.nlink == 0 && node.parent != NodeId::NOWHERE);
         let name = name.ok_or_else(|| Error::invalid(format!("node {id} is not deleted")))?;
-        let deletions = self.deletions_of(&node, node.parent, &name)?;
+        let deletions = self.deletion_keys(&node, node.parent, &name)?;
         deletions.into_iter().for_each(|key| self.write(key, None));
-        self.bury_nowhere(node, name)
+        self.mark_for_purge(node, name)
     }
 
-    /// Restores a deleted node, unless it was deleted for good after the caller read the history.
+    /// Restores a deleted node, unless it was permanently deleted after the caller read the history.
     pub(super) fn restore(&mut self, id: NodeId, to: Location) -> Result<()> {
         let parent = self.node(id)?.parent;
-        // A folder that takes names is in the tree, and needs no walk.
+        // If the old parent is the destination, skip the walk through its ancestors. The destination is
+        // checked anyway, because it must be in the tree to accept the name.
         if parent != to.0 && self.is_expired(parent)? {
-            return Err(Error::not_found(format!("node {id} was deleted for good")));
+            return Err(Error::not_found(format!("node {id} was permanently deleted")));
         }
         self.undelete(id, to)
     }
 
-    /// Returns true if a folder was deleted for good, by itself or with one above it.
+    /// Returns true if a folder or one of its ancestors was permanently deleted.
     fn is_expired(&self, folder: NodeId) -> Result<bool> {
-        let mut at = folder;
-        for _ in 0..name::DEPTH_MAX {
-            match self.node_if(at)? {
-                Some(node) if at != NodeId::ROOT => at = node.parent,
+        let mut current = folder;
+        for _ in 0..name::MAX_PATH_DEPTH {
+            match self.find_node(current)? {
+                Some(node) if current != NodeId::ROOT => current = node.parent,
                 _ => break,
             }
         }
-        Ok(at == NodeId::NOWHERE)
+        Ok(current == NodeId::NOWHERE)
     }
 
     /// Takes a previous version of a file out of the history.
@@ -130,38 +136,40 @@ impl Txn<'_> {
         if old.is_expired() {
             return Err(missing());
         }
-        let content = NodeContent::File(Head::default());
-        let rest = OldVersion { node: Node { content, draft: true, ..old.node.clone() }, until: old.until };
-        self.write(key, Some(keys::encode(&rest)));
-        // Operations that read or restore this version began before this commit. The purge waits until they
-        // have ended.
-        let old = OldVersion { until: self.at, ..old };
+        let content = NodeContent::File(ManifestRoot::default());
+        let tombstone =
+            OldVersion { node: Node { content, draft: true, ..old.node.clone() }, ended_at: old.ended_at };
+        self.write(key, Some(keys::encode(&tombstone)));
+        // Operations that started before this commit may still be reading or restoring this version. Keep it
+        // as an interim content, so that the purge waits for them to finish.
+        let old = OldVersion { ended_at: self.at, ..old };
         self.write(keys::interim(id, version), Some(keys::encode(&old)));
         Ok(())
     }
 
-    /// Records a deletion that no listing shows, and that every purge takes for old.
-    fn bury_nowhere(&mut self, mut node: Node, name: Name) -> Result<()> {
+    /// Records a deletion that is hidden from all listings and old enough for any purge to remove.
+    fn mark_for_purge(&mut self, mut node: Node, name: Name) -> Result<()> {
         let id = node.id;
         let parent = NodeId::NOWHERE;
         node.parent = parent;
-        let gone = Deleted { parent, name, node: id, at: Timestamp(i64::MIN), had_others: false };
-        self.write(keys::deleted(parent, &gone.name, gone.at, id), Some(keys::encode(&gone)));
+        let deletion = Deleted { parent, name, node: id, at: Timestamp(i64::MIN), had_other_links: false };
+        self.write(keys::deleted(parent, &deletion.name, deletion.at, id), Some(keys::encode(&deletion)));
         self.save_changed(node)
     }
 
-    fn had_name(&self, id: NodeId) -> Result<bool> {
-        Ok(self.read(&keys::draft(id))?.as_deref() == Some(HAD_NAME))
+    fn was_linked(&self, id: NodeId) -> Result<bool> {
+        Ok(self.read(&keys::draft(id))?.as_deref() == Some(WAS_LINKED))
     }
 
-    /// Checks that a folder can take names: neither it nor a folder above it is deleted. Otherwise a writer
-    /// would not learn that its change is lost. A device may do it, because its server restores the folder.
+    /// Checks that entries can be added to a folder, meaning that neither it nor an ancestor is deleted.
+    /// Without this check, a writer would not learn that its change is lost. Devices are exempt from the
+    /// ancestor check, because the server restores the folder.
     ///
     /// # Errors
-    /// `NotADirectory`; `NotFound` for a deleted folder.
-    pub(super) fn reachable(&mut self, id: NodeId) -> Result<()> {
-        // A node with a known depth was found in the tree before. This saves lookups, because a copy puts
-        // many files into each folder.
+    /// `NotADirectory`; `NotFound` if the folder is deleted.
+    pub(super) fn check_reachable(&mut self, id: NodeId) -> Result<()> {
+        // A node with a cached depth has already been found to be in the tree. This shortcut saves lookups,
+        // because a copy puts many files into each folder.
         if id == NodeId::ROOT || self.depths.contains_key(&id) {
             return Ok(());
         }
@@ -169,45 +177,50 @@ impl Txn<'_> {
         if self.is_local {
             return Ok(());
         }
-        let above = depth_in_tree(folder.parent, |id| self.node_if(id))?;
-        let above = above.ok_or_else(|| Error::not_found(format!("a folder above {id} is deleted")))?;
-        self.depths.insert(id, above + 1);
+        let parent_depth = depth_in_tree(folder.parent, |id| self.find_node(id))?;
+        let parent_depth =
+            parent_depth.ok_or_else(|| Error::not_found(format!("a folder above {id} is deleted")))?;
+        self.depths.insert(id, parent_depth + 1);
         Ok(())
     }
 
-    /// Checks that a file can get new content: it has a name that can be reached, as far as that is known.
+    /// Checks that a file's content may be changed, which requires at least one of its names to be in a
+    /// folder that is in the tree. Hard links that the catalog has no record of are assumed to be in the
+    /// tree.
     ///
     /// # Errors
-    /// `NotFound` for a deleted file.
-    pub(super) fn may_change(&mut self, id: NodeId) -> Result<()> {
+    /// `NotFound` if the file is deleted.
+    pub(super) fn check_file_reachable(&mut self, id: NodeId) -> Result<()> {
         if self.is_local {
             return Ok(());
         }
         let file = self.node(id)?;
         match file.nlink {
             0 => Err(Error::not_found(format!("node {id} is deleted"))),
-            1 if file.name.is_some() => self.reachable(file.parent),
-            _ if self.lost_all_names(&file)? => {
-                Err(Error::not_found(format!("all folders with a name of node {id} are deleted")))
+            1 if file.name.is_some() => self.check_reachable(file.parent),
+            _ if self.all_links_unreachable(&file)? => {
+                Err(Error::not_found(format!("every folder that links to node {id} is deleted")))
             }
             _ => Ok(()),
         }
     }
 
-    /// Returns true if a file that has, or had, several names has them in deleted folders only. A file of
-    /// which some names are unknown counts as reachable.
-    fn lost_all_names(&self, file: &Node) -> Result<bool> {
-        // Thousands of names may be in deep folders. A folder that was read before is not in the tree.
+    /// Returns true if all names of a file that is or was hard-linked are in deleted folders. If some of its
+    /// names are unknown, the file counts as reachable.
+    fn all_links_unreachable(&self, file: &Node) -> Result<bool> {
+        // There may be thousands of names in deep folders. A folder seen before is already known to be
+        // outside the tree.
         let seen = RefCell::new(HashSet::new());
-        let unseen = |id: NodeId| if seen.borrow_mut().insert(id) { self.node_if(id) } else { Ok(None) };
-        let is_in_tree = |folder| depth_in_tree(folder, unseen).map(|depth| depth.is_some());
-        // The newest name is usually there, and a file may have thousands.
+        let find_unseen_node =
+            |id: NodeId| if seen.borrow_mut().insert(id) { self.find_node(id) } else { Ok(None) };
+        let is_in_tree = |folder| depth_in_tree(folder, find_unseen_node).map(|depth| depth.is_some());
+        // Try the newest name first. It is usually reachable, and a file may have thousands of names.
         if file.name.is_some() && is_in_tree(file.parent)? {
             return Ok(false);
         }
         let mut count = 0;
         for (folder, name) in self.links(file.id)? {
-            // The file may have left it while it had no other.
+            // The link record may be stale if the file lost this name while it was the file's only name.
             if self.entry(folder, &name)? == Some(file.id) {
                 if is_in_tree(folder)? {
                     return Ok(false);
@@ -218,26 +231,26 @@ impl Txn<'_> {
         Ok(count >= file.nlink)
     }
 
-    /// Returns true if the node is in the tree. A node that has, or had, several names is assumed to be.
+    /// Returns true if the node is in the tree. A node that is or was hard-linked is assumed to be.
     pub fn is_alive(&self, id: NodeId) -> Result<bool> {
-        Ok(depth_in_tree(id, |id| self.node_if(id))?.is_some())
+        Ok(depth_in_tree(id, |id| self.find_node(id))?.is_some())
     }
 
-    /// Returns true if the node is in the tree, for a device.
+    /// Returns true if the node is in the tree, as seen by a device.
     ///
     /// # Errors
-    /// `Unavailable` if it is in a folder that is still hidden. If the copy or restore of that folder fails,
-    /// nodes that the device puts there are lost with it.
-    pub fn is_shown(&self, id: NodeId) -> Result<bool> {
-        let depth = depth_in_tree(id, |id| match self.node_if(id)? {
+    /// `Unavailable` if the node is in a draft folder that is still being copied or restored. If that copy or
+    /// restore failed, any nodes that the device had put in the folder would be lost with it.
+    pub fn is_visible(&self, id: NodeId) -> Result<bool> {
+        let depth = depth_in_tree(id, |id| match self.find_node(id)? {
             Some(node) if node.draft && node.is_folder() => {
                 Err(Error::unavailable("the folder is still being copied or restored"))
             }
             found => Ok(found),
         })?;
-        // The search ends at once only for the root, and for a file that has, or had, several names.
+        // Depth 0 means either the root or a file that is or was hard-linked.
         if depth == Some(0) && id != NodeId::ROOT {
-            return Ok(!self.lost_all_names(&self.node(id)?)?);
+            return Ok(!self.all_links_unreachable(&self.node(id)?)?);
         }
         Ok(depth.is_some())
     }
@@ -248,22 +261,23 @@ impl Txn<'_> {
     }
 }
 
-/// Returns how many folders lead to a node in the tree, itself included and the root not; `None` for a node
-/// that is not in the tree. If it has, or had, several names, the folders are not counted.
+/// Returns the depth of a node, where the root has depth 0, or `None` if the node is not in the tree. The
+/// ancestors of a node that is or was hard-linked are not counted.
 fn depth_in_tree(id: NodeId, node: impl Fn(NodeId) -> Result<Option<Node>>) -> Result<Option<usize>> {
-    let mut at = id;
+    let mut current = id;
     // While a mirror receives changes one by one, folders may form a cycle for a moment.
-    for depth in 0..=name::DEPTH_MAX {
-        if at == NodeId::ROOT {
+    for depth in 0..=name::MAX_PATH_DEPTH {
+        if current == NodeId::ROOT {
             return Ok(Some(depth));
         }
-        let Some(node) = node(at)?.filter(|node| node.nlink > 0 && (!node.draft || node.is_folder())) else {
+        let Some(node) = node(current)?.filter(|node| node.nlink > 0 && (!node.draft || node.is_folder()))
+        else {
             return Ok(None);
         };
         if node.name.is_none() || (!node.is_folder() && node.nlink > 1) {
             return Ok(Some(depth));
         }
-        at = node.parent;
+        current = node.parent;
     }
     Ok(None)
 }

@@ -1,6 +1,7 @@
 //! The key layout of the catalog.
 //!
-//! Numbers are big endian, so that byte order is numeric order. Values are postcard after a format byte.
+//! Numbers are big endian, so that byte order matches numeric order. Values are a format byte followed by
+//! postcard.
 //!
 //! | key | value |
 //! |---|---|
@@ -10,23 +11,23 @@
 //! | `v` id:8 version:8 | `OldVersion` |
 //! | `w` id:8 version:8 | `OldVersion` with interim content |
 //! | `t` parent:8 name 0 time:8 id:8 | `Deleted` |
-//! | `b` parent:8 name 0 time:8 id:8 | `Deleted` for one of several names; a copy is below the file |
+//! | `b` parent:8 name 0 time:8 id:8 | `Deleted` for one of several hard links; duplicated under the file's id |
 //! | `f` parent:8 name 0 time:8 id:8 | `FormerName` |
 //! | `a` parent:8 name 0 time:8 id:8 | `Arrival` |
-//! | `o` id:8 | empty; the node is a draft |
-//! | `r` table:1 key | record |
+//! | `o` id:8 | marks the node as a draft; empty, or `n` for a folder that was linked before |
+//! | `r` table:1 key | raw record |
 //! | `i` operation:16 | time of the commit |
 //! | `m` | `Totals` |
-//! | `y` id:8 parent:8 name | empty; a name that the file got or had while it had several |
+//! | `y` id:8 parent:8 name | empty; a name that the file had while it was hard-linked |
 //! | `g` table:1 key | versioned record |
-//! | `j` table:1 index:1 entry | empty; the entry is that of a record in an index |
-//! | `H` table:1 key | version and `Head` of a record with content |
-//! | `V` | the last version of a record |
-//! | `S` id:8 | the stamp of a folder |
-//! | `F` | how far the change feed was followed to give stamps |
-//! | `A` time:8 | the `Author` of changes from this time on; the newest time first |
+//! | `j` table:1 index:1 entry | empty; a secondary index entry of a versioned record |
+//! | `H` table:1 key | version and `ManifestRoot` of a record with content |
+//! | `V` | the last record version assigned |
+//! | `S` id:8 | the change token of a folder |
+//! | `F` | the change feed position up to which change tokens are current |
+//! | `A` time:8 | the `Author` of changes from this time on; sorted newest first |
 //! | `L` | `LastChange` |
-//! | `p`, `e`, `k`, `l`, `u`, `s` | left to the mirror of a device: `larder-sync/src/outbox/keys.rs` |
+//! | `p`, `e`, `k`, `l`, `u`, `s` | reserved for a device's mirror: `larder-sync/src/outbox/keys.rs` |
 
 use crate::catalog::record_keys::mirror;
 use crate::catalog::{RawTable, RecordTable};
@@ -35,27 +36,28 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// First byte of every postcard value; identifies the format.
 const FORMAT: u8 = 1;
-/// Most records are shorter, so that their buffer never grows.
-const RECORD_BYTES: usize = 128;
+/// The initial buffer capacity. Most records fit without reallocating.
+const INITIAL_CAPACITY: usize = 128;
 
-/// The bytes after a name that ended: a zero, a time and a node.
-const ENDED_BYTES: usize = 17;
+/// The length of the suffix after the name in a history key: a zero byte, a time and a node id.
+const HISTORY_SUFFIX_BYTES: usize = 17;
 
 /// Key of the totals.
 pub(super) const TOTALS: &[u8] = b"m";
-/// Key of the last version of a record.
+/// Key of the last record version assigned.
 pub(super) const LAST_VERSION: &[u8] = b"V";
-/// Key of how far the change feed was followed.
-pub(super) const FOLLOWED: &[u8] = b"F";
+/// Key of the change feed position up to which change tokens are current.
+pub(super) const CHANGE_TOKEN_CURSOR: &[u8] = b"F";
 
-/// The prefix of the entries of a device's outbox. A value is an id and steps, `(u128, Vec<OutboxStep>)`.
-/// Garbage collection reads them, because a content may be nowhere else.
+/// The key prefix of a device's outbox entries. Each value holds the entry's id and steps, as `(u128,
+/// Vec<OutboxStep>)`. Garbage collection reads the entries, because they may hold the only reference to some
+/// content.
 pub const OUTBOX_PREFIX: &[u8] = b"p";
 
-/// Key of the newest change.
+/// Key of the time and author of the newest change.
 pub(super) const LAST_CHANGE: &[u8] = b"L";
 
-// Prefixes of keys. None is `c`, `h`, `q` or `z`: the log and the projects have such keys in the same index.
+// Key prefixes. `c`, `h`, `q` and `z` are taken by the log and by projects, which share the index.
 pub(super) const NODES: &[u8] = b"n";
 pub(super) const VERSIONS: &[u8] = b"v";
 pub(super) const INTERIMS: &[u8] = b"w";
@@ -65,14 +67,14 @@ pub(super) const FORMER_NAMES: &[u8] = b"f";
 pub(super) const ARRIVALS: &[u8] = b"a";
 pub(super) const DRAFTS: &[u8] = b"o";
 pub(super) const OPERATIONS: &[u8] = b"i";
-pub(super) const HEADS: &[u8] = b"H";
+pub(super) const RECORD_ROOTS: &[u8] = b"H";
 pub(super) const ENTRIES: &[u8] = b"d";
 pub(super) const XATTRS: &[u8] = b"x";
 pub(super) const RECORDS: &[u8] = b"r";
 const LINKS: &[u8] = b"y";
-const STORED: &[u8] = b"g";
+const VERSIONED_RECORDS: &[u8] = b"g";
 const INDEXES: &[u8] = b"j";
-const STAMPS: &[u8] = b"S";
+const CHANGE_TOKENS: &[u8] = b"S";
 pub(super) const AUTHORS: &[u8] = b"A";
 
 pub(super) fn node(id: NodeId) -> Vec<u8> {
@@ -111,49 +113,49 @@ pub(super) fn draft(id: NodeId) -> Vec<u8> {
     with_id(DRAFTS, id, &[])
 }
 
-/// Start of the keys of records of this kind about names in a folder.
-pub(super) fn ended_in(kind: &[u8], parent: NodeId) -> Vec<u8> {
+/// Returns the key prefix of a folder's name history records of the given kind.
+pub(super) fn history_in_folder(kind: &[u8], parent: NodeId) -> Vec<u8> {
     with_id(kind, parent, &[])
 }
 
-pub(super) fn deleted_in(parent: NodeId) -> Vec<u8> {
+pub(super) fn deleted_in_folder(parent: NodeId) -> Vec<u8> {
     with_id(DELETED, parent, &[])
 }
 
-pub(super) fn deleted_as(parent: NodeId, name: &Name) -> Vec<u8> {
-    ended_as(DELETED, parent, name)
+pub(super) fn deleted_with_name(parent: NodeId, name: &Name) -> Vec<u8> {
+    history_with_name(DELETED, parent, name)
 }
 
 pub(super) fn deleted(parent: NodeId, name: &Name, at: Timestamp, id: NodeId) -> Vec<u8> {
-    ended(deleted_as(parent, name), at, id)
+    with_history_suffix(deleted_with_name(parent, name), at, id)
 }
 
-pub(super) fn unlinked_in(parent: NodeId) -> Vec<u8> {
+pub(super) fn unlinked_in_folder(parent: NodeId) -> Vec<u8> {
     with_id(UNLINKED, parent, &[])
 }
 
-pub(super) fn unlinked_as(parent: NodeId, name: &Name) -> Vec<u8> {
-    ended_as(UNLINKED, parent, name)
+pub(super) fn unlinked_with_name(parent: NodeId, name: &Name) -> Vec<u8> {
+    history_with_name(UNLINKED, parent, name)
 }
 
 pub(super) fn unlinked(parent: NodeId, name: &Name, at: Timestamp, id: NodeId) -> Vec<u8> {
-    ended(unlinked_as(parent, name), at, id)
+    with_history_suffix(unlinked_with_name(parent, name), at, id)
 }
 
 pub(super) fn arrivals(parent: NodeId, name: &Name) -> Vec<u8> {
-    ended_as(ARRIVALS, parent, name)
+    history_with_name(ARRIVALS, parent, name)
 }
 
 pub(super) fn arrival(parent: NodeId, name: &Name, at: Timestamp, id: NodeId) -> Vec<u8> {
-    ended(arrivals(parent, name), at, id)
+    with_history_suffix(arrivals(parent, name), at, id)
 }
 
-pub(super) fn former_as(parent: NodeId, name: &Name) -> Vec<u8> {
-    ended_as(FORMER_NAMES, parent, name)
+pub(super) fn former_with_name(parent: NodeId, name: &Name) -> Vec<u8> {
+    history_with_name(FORMER_NAMES, parent, name)
 }
 
 pub(super) fn former(parent: NodeId, name: &Name, until: Timestamp, id: NodeId) -> Vec<u8> {
-    ended(former_as(parent, name), until, id)
+    with_history_suffix(former_with_name(parent, name), until, id)
 }
 
 pub(super) fn record(table: RawTable, name: &[u8]) -> Vec<u8> {
@@ -166,17 +168,17 @@ pub(super) fn mirror_cursor() -> Vec<u8> {
 }
 
 /// Key of a versioned record.
-pub(super) fn stored(table: RecordTable, key: &[u8]) -> Vec<u8> {
-    [STORED, &[table as u8], key].concat()
+pub(super) fn versioned_record(table: RecordTable, key: &[u8]) -> Vec<u8> {
+    [VERSIONED_RECORDS, &[table as u8], key].concat()
 }
 
-/// Key of the content of such a record.
-pub(super) fn head(table: RecordTable, key: &[u8]) -> Vec<u8> {
-    [HEADS, &[table as u8], key].concat()
+/// Key of a versioned record's content.
+pub(super) fn record_root(table: RecordTable, key: &[u8]) -> Vec<u8> {
+    [RECORD_ROOTS, &[table as u8], key].concat()
 }
 
-/// Start of the keys of an index of such records.
-pub(super) fn index_of_records(table: RecordTable, index: u8) -> Vec<u8> {
+/// Key prefix of a secondary index of versioned records.
+pub(super) fn record_index(table: RecordTable, index: u8) -> Vec<u8> {
     [INDEXES, &[table as u8, index]].concat()
 }
 
@@ -184,18 +186,18 @@ pub(super) fn operation(id: OpId) -> Vec<u8> {
     [OPERATIONS, &id.0.to_be_bytes()].concat()
 }
 
-/// Key of the stamp of a folder.
-pub(super) fn stamp(folder: NodeId) -> Vec<u8> {
-    with_id(STAMPS, folder, &[])
+/// Key of a folder's change token.
+pub(super) fn change_token(folder: NodeId) -> Vec<u8> {
+    with_id(CHANGE_TOKENS, folder, &[])
 }
 
-/// Key of the author of changes from `at` on. Later times sort first, so that the next key is that of an
-/// earlier one.
+/// Key of the author of changes from `at` onward. Later times sort first, so a forward scan finds the
+/// preceding record in time.
 pub(super) fn author(at: Timestamp) -> Vec<u8> {
-    [AUTHORS, &(!ordered(at)).to_be_bytes()].concat()
+    [AUTHORS, &(!sortable(at)).to_be_bytes()].concat()
 }
 
-/// Returns the key after which that of the author of `at` comes.
+/// Returns the exclusive start key for a scan that finds the author at `at`.
 pub(super) fn before_author(at: Timestamp) -> Vec<u8> {
     author(Timestamp(at.0.saturating_add(1)))
 }
@@ -211,31 +213,36 @@ pub(super) fn link(file: NodeId, parent: NodeId, name: &Name) -> Vec<u8> {
 }
 
 /// Returns the folder and the name in a key of [`link`].
-pub(super) fn place_of(key: &[u8]) -> Result<(NodeId, Name)> {
-    // From the ninth byte on, it looks like the key of an entry.
-    Ok((decode_id(&key[9..17])?, name_of(&key[8..])?))
+pub(super) fn parse_link(key: &[u8]) -> Result<(NodeId, Name)> {
+    // Without its first eight bytes, the key has the name at the same offset as an entry key.
+    Ok((decode_id(&key[9..17])?, parse_name(&key[8..])?))
 }
 
-/// Returns the key behind all records of this kind about a name in a folder.
-pub(super) fn behind_name(kind: &[u8], parent: NodeId, name: &Name) -> Vec<u8> {
-    ended(ended_as(kind, parent, name), Timestamp(i64::MAX), NodeId(u64::MAX))
+/// Returns a key that sorts after all records of this kind for a name in a folder.
+pub(super) fn after_name(kind: &[u8], parent: NodeId, name: &Name) -> Vec<u8> {
+    with_history_suffix(history_with_name(kind, parent, name), Timestamp(i64::MAX), NodeId(u64::MAX))
 }
 
-/// Returns the folder and the name in the key of a record with the end of a name.
-pub(super) fn ended_place(key: &[u8]) -> Result<(NodeId, Name)> {
-    let end = key.len().checked_sub(ENDED_BYTES).filter(|end| *end > 9);
-    let end = end.ok_or_else(|| Error::corrupt("key of a lost name without its time"))?;
-    Ok((decode_id(&key[1..9])?, name_of(&key[..end])?))
+/// Extracts the folder and name from the key of a name history record.
+pub(super) fn parse_history_key(key: &[u8]) -> Result<(NodeId, Name)> {
+    let end = key.len().checked_sub(HISTORY_SUFFIX_BYTES).filter(|end| *end > 9);
+    let end = end.ok_or_else(|| Error::corrupt("name history key has no timestamp"))?;
+    Ok((decode_id(&key[1..9])?, parse_name(&key[..end])?))
 }
 
-/// Returns the name that follows the nine bytes of kind and id.
-pub(super) fn name_of(key: &[u8]) -> Result<Name> {
-    Name::new(&key[9..]).map_err(|e| Error::corrupt("invalid name in a catalog key").with_source(e))
+/// Returns the name that follows the key's one-byte prefix and eight-byte id.
+pub(super) fn parse_name(key: &[u8]) -> Result<Name> {
+    Name::new(name_bytes(key)).map_err(|e| Error::corrupt("invalid name in a catalog key").with_source(e))
+}
+
+/// Returns the same part of the key as [`parse_name`], without validating it.
+pub(super) fn name_bytes(key: &[u8]) -> &[u8] {
+    &key[9..]
 }
 
 /// Encodes a value of the index.
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(RECORD_BYTES);
+    let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     bytes.push(FORMAT);
     postcard::to_extend(value, bytes).expect("plain records always encode")
 }
@@ -259,8 +266,8 @@ pub(super) fn decode_id(bytes: &[u8]) -> Result<NodeId> {
     Ok(NodeId(u64::from_be_bytes(id)))
 }
 
-fn ended_as(prefix: &[u8], parent: NodeId, name: &Name) -> Vec<u8> {
-    // With room for a time and a node.
+fn history_with_name(prefix: &[u8], parent: NodeId, name: &Name) -> Vec<u8> {
+    // Reserve space for the time and node id that follow.
     let mut key = Vec::with_capacity(prefix.len() + name.as_bytes().len() + 25);
     key.extend_from_slice(prefix);
     key.extend_from_slice(&parent.0.to_be_bytes());
@@ -270,19 +277,20 @@ fn ended_as(prefix: &[u8], parent: NodeId, name: &Name) -> Vec<u8> {
 }
 
 /// Adds a time and a node to the key of a name.
-fn ended(mut key: Vec<u8>, at: Timestamp, id: NodeId) -> Vec<u8> {
-    key.extend_from_slice(&ordered(at).to_be_bytes());
+fn with_history_suffix(mut key: Vec<u8>, at: Timestamp, id: NodeId) -> Vec<u8> {
+    key.extend_from_slice(&sortable(at).to_be_bytes());
     key.extend_from_slice(&id.0.to_be_bytes());
     key
 }
 
-/// Returns a number that grows with the time. With the sign bit flipped, times before 1970 sort first.
-fn ordered(at: Timestamp) -> u64 {
+/// Maps a time to an unsigned number with the same order. Flipping the sign bit makes times before 1970 sort
+/// first.
+fn sortable(at: Timestamp) -> u64 {
     (at.0 as u64) ^ (1 << 63)
 }
 
 fn with_id(prefix: &[u8], id: NodeId, rest: &[u8]) -> Vec<u8> {
-    // Faster than `concat`. A lookup needs two keys for each name of a path.
+    // This is faster than `concat`, which matters because resolving a path builds two keys per component.
     let mut key = Vec::with_capacity(prefix.len() + 8 + rest.len());
     key.extend_from_slice(prefix);
     key.extend_from_slice(&id.0.to_be_bytes());
@@ -295,7 +303,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_golden() {
+    fn key_layout_is_stable() {
         let name = Name::new("ab").expect("the name is valid");
         assert_eq!(node(NodeId(0x0102)), b"n\0\0\0\0\0\0\x01\x02");
         assert_eq!(entry(NodeId(1), &name), b"d\0\0\0\0\0\0\0\x01ab");

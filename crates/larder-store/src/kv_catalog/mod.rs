@@ -6,12 +6,13 @@
 //! See `docs/design/catalog.md`.
 
 mod authors;
+mod change_tokens;
 mod counts;
 mod depth;
 mod drafts;
 mod expect;
-pub(crate) mod held;
 mod history;
+pub(crate) mod hosted;
 mod keys;
 mod listing;
 mod locks;
@@ -20,7 +21,6 @@ mod ops;
 mod pages;
 mod purge_list;
 mod quota;
-mod stamps;
 mod times;
 mod transact;
 mod txn;
@@ -32,79 +32,81 @@ pub use txn::{Txn, TxnHooks};
 
 use crate::catalog::{
     Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
-    Commit, Committed, Counts, Cursor, Deleted, DirEntry, Durability, FormerName, KnownSize, Location,
-    OPS_MAX, OldVersion, PAGE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable,
-    VersionedRecord, paged,
+    Commit, Committed, Counts, Cursor, Deleted, DirEntry, Durability, FormerName, Location, MAX_OPS,
+    OldVersion, PAGE_SIZE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable,
+    SizeEstimate, VersionedRecord, paginate,
 };
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockTable;
+use change_tokens::ChangeTokens;
 use counts::Totals;
-use history::past;
+use history::queries;
 use larder_core::{Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp};
 use parking_lot::Mutex;
 use purge_list::PurgeBacklog;
 use quota::{DeletedFiles, Quota};
-use stamps::Stamps;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most attempts of a read of two keys that a commit changes in between, such as a name and its node.
-const ATTEMPTS_MAX: usize = 100;
+/// The maximum number of attempts to read two related keys, such as a name and its node, when commits keep
+/// changing them between the reads.
+const MAX_READ_ATTEMPTS: usize = 100;
 
 /// A user id and a group id.
 pub type Owner = (u32, u32);
 
-/// A [`Catalog`] over any index. The kind of the index is not a type parameter, so that each program contains
-/// this code once.
+/// A [`Catalog`] on top of any key-value index. The index is a trait object rather than a type parameter, so
+/// that each binary contains only one copy of this code.
 pub struct KvCatalog {
     kv: Arc<dyn Kv>,
     next_id: AtomicU64,
     totals: Mutex<Totals>,
-    /// The number of commits with changes of nodes. Changes only while `totals` is locked.
+    /// The number of commits that changed nodes. Only updated while `totals` is locked.
     node_commits: AtomicU64,
-    expired: PurgeBacklog,
-    /// Locked after `totals`.
-    deleted: Mutex<DeletedFiles>,
-    /// Held while deleted files are counted, so that callers who need the same count share it. Locked before
+    purge_backlog: PurgeBacklog,
+    /// The deleted files, which do not count against the quota. Lock this after `totals`.
+    deleted_files: Mutex<DeletedFiles>,
+    /// Held while deleted files are counted, so that concurrent callers share one count. Locked before
     /// `totals`.
     counting_deleted: Mutex<()>,
-    /// Locked before `totals`.
-    stamps: Mutex<Stamps>,
-    /// Locked after `totals`.
+    /// Lock this before `totals`.
+    change_tokens: Mutex<ChangeTokens>,
+    /// Lock this after `totals`.
     locks: LockTable,
 }
 
 impl KvCatalog {
-    /// Opens the catalog in `kv`. Creates the root folder of `home`, owned by `owner`, if the index is empty,
-    /// and removes drafts that a crash left. On a device, the start of a session does the latter.
+    /// Opens the catalog in `kv`. If the index is empty, creates the root folder of `home`, owned by `owner`.
+    /// Also removes drafts left behind by a crash, except on a device, where that happens when a session
+    /// starts.
     pub fn open(kv: impl Kv + 'static, at: Timestamp, owner: Owner) -> Result<Self> {
-        Self::over(Arc::new(kv), at, owner)
+        Self::open_dyn(Arc::new(kv), at, owner)
     }
 
-    fn over(kv: Arc<dyn Kv>, at: Timestamp, owner: Owner) -> Result<Self> {
+    fn open_dyn(kv: Arc<dyn Kv>, at: Timestamp, owner: Owner) -> Result<Self> {
         let totals = kv.get(keys::TOTALS)?.map(|bytes| Totals::decode(&bytes)).transpose()?;
-        let fresh = totals.is_none();
+        let is_new = totals.is_none();
         let totals = totals.unwrap_or_else(Totals::empty);
         let catalog = Self {
             kv,
             next_id: AtomicU64::new(totals.next_id),
             totals: Mutex::new(totals),
             node_commits: AtomicU64::new(0),
-            expired: PurgeBacklog::default(),
-            deleted: Mutex::default(),
+            purge_backlog: PurgeBacklog::default(),
+            deleted_files: Mutex::default(),
             counting_deleted: Mutex::default(),
-            stamps: Mutex::default(),
+            change_tokens: Mutex::default(),
             locks: LockTable::default(),
         };
-        if fresh {
-            catalog.make_root(at, owner)?;
+        if is_new {
+            catalog.create_root(at, owner)?;
         }
         drafts::drop_drafts(&catalog, at)?;
         Ok(catalog)
     }
 
     /// Creates the root folder of a new catalog.
-    fn make_root(&self, at: Timestamp, owner: Owner) -> Result<()> {
+    fn create_root(&self, at: Timestamp, owner: Owner) -> Result<()> {
         let root = Node {
             id: NodeId::ROOT,
             kind: NodeKind::Folder,
@@ -136,8 +138,8 @@ impl KvCatalog {
         &self.kv
     }
 
-    fn each(&self, prefix: &[u8], visit: impl FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<()> {
-        each(&*self.kv, prefix, visit)
+    fn for_each_pair(&self, prefix: &[u8], visit: impl FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<()> {
+        for_each_pair(&*self.kv, prefix, visit)
     }
 
     fn commit_with(
@@ -146,25 +148,25 @@ impl KvCatalog {
         hooks: Option<&dyn TxnHooks>,
         apply: &mut ApplyOps<'_>,
     ) -> Result<Committed> {
-        if commit.ops.len() > OPS_MAX {
-            return Err(Error::invalid(format!("commit has more than {OPS_MAX} operations")));
+        if commit.ops.len() > MAX_OPS {
+            return Err(Error::invalid(format!("commit has more than {MAX_OPS} operations")));
         }
-        expect::check_form(&commit)?;
+        expect::validate(&commit)?;
         let durability = commit.durability;
-        let expired = self.expired.take(&*self.kv, &commit.ops, commit.at)?;
+        let purge_list = self.purge_backlog.take(&*self.kv, &commit.ops, commit.at)?;
         let (committed, position) = self.run_within_quota(commit, |commit, quota| {
-            self.run(Txn::new(&*self.kv, commit.at, &expired, hooks), commit, quota, apply)
+            self.execute(Txn::new(&*self.kv, commit.at, &purge_list, hooks), commit, quota, apply)
         })?;
-        self.expired.put_back(expired, committed.purged);
+        self.purge_backlog.put_back(purge_list, committed.purged);
         if durability == Durability::Power {
             self.kv.wait_durable(position)?;
         }
         Ok(Committed { position, ..committed })
     }
 
-    /// Carries out a commit, and returns the position of its batch, too; `None` if deleted files have to be
-    /// counted before the quota can be checked.
-    fn run(
+    /// Executes a commit and returns its result with the position of its batch. Returns `None` if deleted
+    /// files must be counted before the quota can be checked.
+    fn execute(
         &self,
         mut txn: Txn<'_>,
         commit: Commit,
@@ -172,7 +174,7 @@ impl KvCatalog {
         apply: &mut ApplyOps<'_>,
     ) -> Result<Option<(Committed, u64)>> {
         let mut totals = self.totals.lock();
-        let mut deleted = self.deleted.lock();
+        let mut deleted_files = self.deleted_files.lock();
         txn.totals = *totals;
         if let Some(op_id) = commit.op_id {
             let key = keys::operation(op_id);
@@ -182,28 +184,28 @@ impl KvCatalog {
             txn.write(key, Some(keys::encode(&commit.at)));
         }
         locks::check_locks(self, &commit)?;
-        commit.expect.iter().try_for_each(|expect| expect::check(&mut txn, expect))?;
+        commit.preconditions.iter().try_for_each(|expect| expect::check(&mut txn, expect))?;
         apply(&mut txn, commit.ops)?;
-        let Some(deletions) = deleted.check(&txn, &totals, quota)? else { return Ok(None) };
-        let times = times::set_accepted(&mut txn)?;
-        authors::note_author(&mut txn, times)?;
+        let Some(deletions) = deleted_files.check(&txn, &totals, quota)? else { return Ok(None) };
+        let times = times::apply_accepted(&mut txn)?;
+        authors::record_author(&mut txn, times)?;
         let locks = locks::lock_changes(self, &mut txn)?;
-        let project = versioned_records::project_of_feed(&txn, self.kv.project())?;
+        let project = versioned_records::feed_project(&txn, self.kv.project())?;
         txn.totals.next_id = self.next_id.load(Ordering::Relaxed);
-        let (batch, next, committed) = txn.finish();
+        let (batch, new_totals, committed) = txn.finish();
         if batch.edits.is_empty() {
             return Ok(Some((committed, 0)));
         }
-        let has_nodes = batch.edits.iter().any(|(key, _)| key.starts_with(keys::NODES));
+        let changes_nodes = batch.edits.iter().any(|(key, _)| key.starts_with(keys::NODES));
         let position = if project == self.kv.project() {
             self.kv.apply(batch)?
         } else {
             self.kv.apply_for(project, batch)?
         };
-        *totals = next;
-        self.node_commits.fetch_add(has_nodes.into(), Ordering::Release);
-        locks::follow_locks(self, locks, &committed.changes);
-        deleted.add(deletions);
+        *totals = new_totals;
+        self.node_commits.fetch_add(changes_nodes.into(), Ordering::Release);
+        locks::apply_lock_changes(self, locks, &committed.changes);
+        deleted_files.add(deletions);
         Ok(Some((committed, position)))
     }
 }
@@ -217,31 +219,31 @@ impl Catalog for KvCatalog {
     }
 
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..MAX_READ_ATTEMPTS {
             let Some(id) = self.kv.get(&keys::entry(parent, name))? else { break };
             match self.node(keys::decode_id(&id)?) {
                 Ok(node) if node.nlink > 0 => return Ok(node),
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                // The node was deleted since. The name may lead to another one by now.
+                // The node was deleted between the two reads. The name may now refer to another node.
                 _ => {}
             }
         }
         if !self.node(parent)?.is_folder() {
             return Err(Error::new(ErrorKind::NotADirectory, format!("parent of {name} is not a folder")));
         }
-        // Each new file causes this error. To format it would take longer.
+        // Every file creation hits this error, and `concat` is faster than `format!`.
         Err(Error::not_found([&*name.to_string_lossy(), " not found"].concat()))
     }
 
     fn names(&self, id: NodeId) -> Result<Vec<Location>> {
         let Node { nlink, parent, name, .. } = self.node(id)?;
         let newest = name.filter(|_| nlink > 0).map(|name| (parent, name));
-        let has_others = nlink > u32::from(newest.is_some());
+        let has_other_links = nlink > u32::from(newest.is_some());
         let mut names = Vec::from_iter(newest);
-        if has_others {
+        if has_other_links {
             for (key, _) in self.kv.scan(&keys::links(id), None, usize::MAX)? {
-                let (parent, name) = keys::place_of(&key)?;
-                // The file may have left it while it had no other.
+                let (parent, name) = keys::parse_link(&key)?;
+                // The link record may be stale if the file lost this name while it was the file's only name.
                 if self.kv.get(&keys::entry(parent, &name))?.as_deref() == Some(&id.0.to_be_bytes()[..]) {
                     names.push((parent, name));
                 }
@@ -290,11 +292,11 @@ impl CatalogRecords for KvCatalog {
         Ok(pairs.into_iter().map(|(key, value)| (key[2..].to_vec(), value)).collect())
     }
 
-    fn stored(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
-        versioned_records::record_at(&*self.kv, table, key)
+    fn versioned_record(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
+        versioned_records::get_record(&*self.kv, table, key)
     }
 
-    fn stored_page(
+    fn versioned_records_page(
         &self,
         scan: &RecordScan,
         after: Option<&RecordCursor>,
@@ -317,37 +319,48 @@ impl CatalogHistory for KvCatalog {
     }
 
     fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        past::deletions(&*self.kv, [keys::deleted_in(parent), keys::unlinked_in(parent)], after, limit)
+        queries::deletions(
+            &*self.kv,
+            [keys::deleted_in_folder(parent), keys::unlinked_in_folder(parent)],
+            after,
+            limit,
+        )
     }
 
-    fn deleted_as(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        past::deletions(
+    fn deletions_at(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
+        queries::deletions(
             &*self.kv,
-            [keys::deleted_as(at.0, &at.1), keys::unlinked_as(at.0, &at.1)],
+            [keys::deleted_with_name(at.0, &at.1), keys::unlinked_with_name(at.0, &at.1)],
             after,
             limit,
         )
     }
 
     fn all_deleted(&self, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        let key = |gone: &Deleted| keys::deleted(gone.parent, &gone.name, gone.at, gone.node);
-        // Nodes that were deleted for good come before the root.
-        let after = after.map_or_else(|| keys::deleted_in(NodeId::ROOT), key);
+        let key =
+            |deletion: &Deleted| keys::deleted(deletion.parent, &deletion.name, deletion.at, deletion.node);
+        // Start at the root's id. This skips permanently deleted nodes, whose keys sort before it.
+        let after = after.map_or_else(|| keys::deleted_in_folder(NodeId::ROOT), key);
         let pairs = self.kv.scan(keys::DELETED, Some(&after), limit)?;
         pairs.iter().map(|(_, value)| keys::decode(value)).collect()
     }
 
-    fn next_lost_name(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<Name>> {
-        past::lost_name_after(&*self.kv, folder, after)
+    fn next_removed_name(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<Name>> {
+        queries::next_removed_name(&*self.kv, folder, after)
     }
 
-    fn each_past_change(&self, since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()> {
-        past::visit_past(&*self.kv, since, visit)
+    fn for_each_past_change(&self, since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()> {
+        queries::visit_past_changes(&*self.kv, since, visit)
     }
 
-    fn moved_away(&self, at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>> {
-        let after = after.map(|former| keys::former(at.0, &at.1, former.until, former.node));
-        let pairs = self.kv.scan(&keys::former_as(at.0, &at.1), after.as_deref(), limit)?;
+    fn former_names(
+        &self,
+        at: &Location,
+        after: Option<&FormerName>,
+        limit: usize,
+    ) -> Result<Vec<FormerName>> {
+        let after = after.map(|former| keys::former(at.0, &at.1, former.moved_at, former.node));
+        let pairs = self.kv.scan(&keys::former_with_name(at.0, &at.1), after.as_deref(), limit)?;
         pairs.iter().map(|(_, value)| keys::decode(value)).collect()
     }
 
@@ -358,7 +371,7 @@ impl CatalogHistory for KvCatalog {
     }
 
     fn author_at(&self, time: Timestamp) -> Result<Author> {
-        authors::author_of(&*self.kv, time)
+        authors::author_at(&*self.kv, time)
     }
 }
 
@@ -367,12 +380,12 @@ impl CatalogFeed for KvCatalog {
         self.kv.changes(after, limit)
     }
 
-    fn now(&self) -> Result<Cursor> {
-        Ok(self.kv.now())
+    fn latest_cursor(&self) -> Result<Cursor> {
+        Ok(self.kv.latest_cursor())
     }
 
-    fn stamps(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
-        self.stamps_at(folders, at)
+    fn change_tokens(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
+        self.read_change_tokens(folders, at)
     }
 }
 
@@ -385,14 +398,14 @@ impl CatalogOverview for KvCatalog {
         self.bytes_in_use()
     }
 
-    fn known_size(&self) -> Result<KnownSize> {
-        Ok(self.size_so_far())
+    fn estimate_size(&self) -> Result<SizeEstimate> {
+        Ok(self.current_estimate())
     }
 
     fn all_names(&self, after: Option<&Location>, limit: usize) -> Result<Vec<Location>> {
         let after = after.map(|(folder, name)| keys::entry(*folder, name));
         let pairs = self.kv.scan(keys::ENTRIES, after.as_deref(), limit)?;
-        pairs.iter().map(|(key, _)| Ok((keys::decode_id(&key[1..9])?, keys::name_of(key)?))).collect()
+        pairs.iter().map(|(key, _)| Ok((keys::decode_id(&key[1..9])?, keys::parse_name(key)?))).collect()
     }
 
     fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>> {
@@ -408,21 +421,27 @@ impl CatalogOverview for KvCatalog {
 
     fn newest_ctime(&self) -> Result<Timestamp> {
         let mut newest = Timestamp(i64::MIN);
-        self.each(keys::NODES, |_, value| {
+        self.for_each_pair(keys::NODES, |_, value| {
             newest = newest.max(keys::decode::<Node>(value)?.ctime);
             Ok(true)
         })?;
         Ok(newest)
     }
 
-    fn was_given(&self, id: NodeId) -> Result<bool> {
+    fn was_id_assigned(&self, id: NodeId) -> Result<bool> {
         Ok(id > NodeId::ROOT && id.0 < self.next_id.load(Ordering::Relaxed))
     }
 }
 
 /// Calls `visit` for every pair with `prefix` until it returns false.
-fn each(kv: &dyn Kv, prefix: &[u8], mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<()> {
-    for pair in paged(|last: Option<&KeyValue>| kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE)) {
+fn for_each_pair(
+    kv: &dyn Kv,
+    prefix: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+) -> Result<()> {
+    for pair in
+        paginate(|last: Option<&KeyValue>| kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE_SIZE))
+    {
         let (key, value) = pair?;
         if !visit(&key, &value)? {
             break;

@@ -1,16 +1,17 @@
 //! Finds the chunks that contents refer to, by reading manifests page by page.
 //!
-//! A page may be listed any number of times, in one file or in many, so a few chunks can stand for millions
-//! of pages. Each page is read once, and only one at a time is in memory.
+//! A page may be listed any number of times, in one file or in many, so a few stored pages can expand to
+//! millions of page references. Each distinct page is therefore read only once, and only one page is in
+//! memory at a time.
 
 use super::keys;
 use crate::catalog::OldVersion;
 use crate::chunks::ChunkStore;
-use larder_core::{ChunkId, ErrorKind, Extent, Head, Node, Result, manifest};
+use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, Node, Result, manifest};
 use std::collections::{HashMap, HashSet};
 
-/// Returns the node in a value of this kind: that of a node, or of one of its versions.
-pub(super) fn node_in(kind: &[u8], value: &[u8]) -> Result<Node> {
+/// Decodes the node from a value under the prefix `kind`, which is either a node or an old version.
+pub(super) fn decode_node(kind: &[u8], value: &[u8]) -> Result<Node> {
     if kind == keys::NODES { keys::decode(value) } else { Ok(keys::decode::<OldVersion>(value)?.node) }
 }
 
@@ -18,79 +19,91 @@ pub(super) fn node_in(kind: &[u8], value: &[u8]) -> Result<Node> {
 type Page = (ChunkId, u8);
 
 /// Walks the manifest pages of many contents.
-pub(super) struct Pages<'a> {
+pub(super) struct PageMarker<'a> {
     chunks: &'a dyn ChunkStore,
-    /// The store may never have had some pages, as in a mirror.
+    /// True if pages may be missing because the store never had them, as in a mirror.
     is_partial: bool,
-    /// True if chunks are reported, and not only pages.
-    pub(super) lists_chunks: bool,
+    /// If false, only pages are reported, not chunks.
+    pub(super) reports_chunks: bool,
     seen: HashSet<Page>,
-    /// Pages that were set aside because they could not be read.
-    pub(super) unread: u64,
+    /// The number of unreadable pages that a scrub has set aside.
+    pub(super) unreadable_pages: u64,
 }
 
-impl<'a> Pages<'a> {
+impl<'a> PageMarker<'a> {
     pub(super) fn new(chunks: &'a dyn ChunkStore, is_partial: bool) -> Self {
-        Self { chunks, is_partial, lists_chunks: true, seen: HashSet::new(), unread: 0 }
+        Self { chunks, is_partial, reports_chunks: true, seen: HashSet::new(), unreadable_pages: 0 }
     }
 
-    /// Calls `live` for every chunk and page of a content, but skips those on pages that were read before.
+    /// Calls `mark_live` for every chunk and page of a content, but skips those on pages that were read
+    /// before.
     ///
     /// # Errors
-    /// Errors from reading pages, except for those that [`Pages::unread`] counts.
-    pub(super) fn mark(&mut self, head: &Head, live: &mut impl FnMut(&ChunkId)) -> Result<()> {
-        let mut next = Vec::new();
-        self.list(&head.extents, head.depth, &mut next, live);
-        while let Some((page, level)) = next.pop() {
-            let mut listed = Vec::new();
+    /// Errors from reading pages, except for those that [`PageMarker::unreadable_pages`] counts.
+    pub(super) fn mark(&mut self, root: &ManifestRoot, mark_live: &mut impl FnMut(&ChunkId)) -> Result<()> {
+        let mut stack = Vec::new();
+        self.mark_extents(&root.extents, root.depth, &mut stack, mark_live);
+        while let Some((page, level)) = stack.pop() {
+            let mut children = Vec::new();
             match self.chunks.get(&page) {
-                Ok(bytes) => manifest::decode(&bytes, &mut listed)?,
+                Ok(bytes) => manifest::decode(&bytes, &mut children)?,
                 Err(error) if self.is_partial && error.kind() == ErrorKind::NotFound => {}
                 // Scrub set the page aside. It may become readable again, so the chunks that it lists must be
                 // kept.
                 Err(error) if !self.chunks.missing(&[page])?.is_empty() => {
                     tracing::warn!(%page, %error, "manifest page unreadable");
-                    self.unread += 1;
+                    self.unreadable_pages += 1;
                 }
                 Err(error) => return Err(error),
             }
-            self.list(&listed, level - 1, &mut next, live);
+            self.mark_extents(&children, level - 1, &mut stack, mark_live);
         }
         Ok(())
     }
 
-    fn list(&mut self, extents: &[Extent], level: u8, next: &mut Vec<Page>, live: &mut impl FnMut(&ChunkId)) {
+    fn mark_extents(
+        &mut self,
+        extents: &[Extent],
+        level: u8,
+        stack: &mut Vec<Page>,
+        mark_live: &mut impl FnMut(&ChunkId),
+    ) {
         for extent in extents.iter().filter(|extent| !extent.id.is_hole()) {
-            if level > 0 || self.lists_chunks {
-                live(&extent.id);
+            if level > 0 || self.reports_chunks {
+                mark_live(&extent.id);
             }
-            self.add(extent, level, next);
+            self.push_page(extent, level, stack);
         }
     }
 
-    fn add(&mut self, extent: &Extent, level: u8, next: &mut Vec<Page>) {
+    fn push_page(&mut self, extent: &Extent, level: u8, stack: &mut Vec<Page>) {
         if level > 0 && !extent.id.is_hole() && self.seen.insert((extent.id, level)) {
-            next.push((extent.id, level));
+            stack.push((extent.id, level));
         }
     }
 
-    /// Calls `live` for the pages of a content that list a chunk or page stored here; without them, its
-    /// content could not be found. Skips pages that cannot be read now, because the server may have them.
-    pub(super) fn mark_useful(&mut self, head: &Head, live: &mut impl FnMut(&ChunkId)) -> Result<()> {
-        let mut next = Vec::new();
-        head.extents.iter().for_each(|extent| self.add(extent, head.depth, &mut next));
-        while let Some((page, level)) = next.pop() {
-            let mut listed = Vec::new();
+    /// Calls `mark_live` for each manifest page that lists a locally stored chunk or page, because the local
+    /// data could not be found without it. Pages that cannot be read are skipped, since the server may have
+    /// them.
+    pub(super) fn mark_pages_with_local_chunks(
+        &mut self,
+        root: &ManifestRoot,
+        mark_live: &mut impl FnMut(&ChunkId),
+    ) -> Result<()> {
+        let mut stack = Vec::new();
+        root.extents.iter().for_each(|extent| self.push_page(extent, root.depth, &mut stack));
+        while let Some((page, level)) = stack.pop() {
+            let mut children = Vec::new();
             match self.chunks.get(&page) {
-                Ok(bytes) => manifest::decode(&bytes, &mut listed)?,
+                Ok(bytes) => manifest::decode(&bytes, &mut children)?,
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => continue,
                 Err(error) => return Err(error),
             }
-            let ids: Vec<ChunkId> = listed.iter().map(|e| e.id).filter(|id| !id.is_hole()).collect();
+            let ids: Vec<ChunkId> = children.iter().map(|e| e.id).filter(|id| !id.is_hole()).collect();
             if self.chunks.missing(&ids)?.len() < ids.len() {
-                live(&page);
+                mark_live(&page);
             }
-            listed.iter().for_each(|extent| self.add(extent, level - 1, &mut next));
+            children.iter().for_each(|extent| self.push_page(extent, level - 1, &mut stack));
         }
         Ok(())
     }
@@ -99,31 +112,35 @@ impl<'a> Pages<'a> {
 /// Finds the contents that refer to given chunks.
 pub(super) struct ReferenceFinder<'a, F> {
     chunks: &'a dyn ChunkStore,
-    refers: F,
+    is_target: F,
     /// Results for the pages read so far.
-    known: HashMap<Page, bool>,
+    cache: HashMap<Page, bool>,
 }
 
 impl<'a, F: FnMut(&ChunkId) -> bool> ReferenceFinder<'a, F> {
-    pub(super) fn new(chunks: &'a dyn ChunkStore, refers: F) -> Self {
-        Self { chunks, refers, known: HashMap::new() }
+    pub(super) fn new(chunks: &'a dyn ChunkStore, is_target: F) -> Self {
+        Self { chunks, is_target, cache: HashMap::new() }
     }
 
-    /// Returns true if `refers` accepts one of these extents, or one that is listed by a page among them.
-    pub(super) fn any(&mut self, extents: &[Extent], level: u8) -> bool {
+    /// Returns true if `is_target` accepts any of these extents, or any extent listed by a page among them.
+    pub(super) fn references_target(&mut self, extents: &[Extent], level: u8) -> bool {
         let mut ids = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole());
-        ids.any(|id| (self.refers)(&id) || (level > 0 && self.page((id, level))))
+        ids.any(|id| (self.is_target)(&id) || (level > 0 && self.page_references_target((id, level))))
     }
 
-    fn page(&mut self, page: Page) -> bool {
-        if let Some(known) = self.known.get(&page) {
-            return *known;
+    fn page_references_target(&mut self, page_references_target: Page) -> bool {
+        if let Some(cached) = self.cache.get(&page_references_target) {
+            return *cached;
         }
-        let mut listed = Vec::new();
-        // An unreadable page is itself one of the given chunks.
-        let read = self.chunks.get(&page.0).and_then(|bytes| manifest::decode(&bytes, &mut listed));
-        let found = read.is_ok() && self.any(&listed, page.1 - 1);
-        self.known.insert(page, found);
+        let mut children = Vec::new();
+        // Treat an unreadable page as listing no targets. The caller is expected to make such a page a target
+        // itself.
+        let read = self
+            .chunks
+            .get(&page_references_target.0)
+            .and_then(|bytes| manifest::decode(&bytes, &mut children));
+        let found = read.is_ok() && self.references_target(&children, page_references_target.1 - 1);
+        self.cache.insert(page_references_target, found);
         found
     }
 }

@@ -1,6 +1,6 @@
-//! Finds the history that has expired, for a purge.
+//! Finds expired history for a purge to delete.
 
-use super::{each, keys};
+use super::{for_each_pair, keys};
 use crate::catalog::{Arrival, Deleted, FormerName, OldVersion, Op};
 use crate::kv::Kv;
 use larder_core::{DAY_NS, Result, Timestamp};
@@ -8,24 +8,25 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
 
-/// The shortest time for which idempotency keys are kept, in nanoseconds: 30 days. A device that missed a
-/// response sends its entry again. Without the key, it would take its own change for a conflict.
-const OPERATIONS_KEPT_NS: i64 = 30 * DAY_NS;
+/// The minimum retention of idempotency keys in nanoseconds (30 days). A device that missed a response
+/// resends its entry, and without the key it would mistake its own change for a conflict.
+const OP_ID_RETENTION_NS: i64 = 30 * DAY_NS;
 
-/// The shortest time for which authors are kept, in nanoseconds: a year. People also ask who made the present
-/// version of a file, which may be older than the history.
-const AUTHORS_KEPT_NS: i64 = 365 * DAY_NS;
+/// The minimum retention of authors in nanoseconds (one year). Users also want to know who wrote a file's
+/// current version, which may be older than the history.
+const AUTHOR_RETENTION_NS: i64 = 365 * DAY_NS;
 
-/// The most keys of versions, and of deleted nodes, that one search collects: 10 MB.
-const EXPIRED_MAX: usize = 65_536;
+/// The maximum number of keys that one scan collects in each of the two lists, versions and deleted nodes (10
+/// MB).
+const MAX_EXPIRED_KEYS: usize = 65_536;
 
-/// Keys of expired history. They are collected before the commit takes its lock, because that reads all of
-/// the history. Later commits of the same purge continue with the rest.
+/// Keys of expired history. Collecting them scans the whole history, so it happens before the commit takes
+/// its lock. Later commits of the same purge continue with the remaining keys.
 #[derive(Default)]
 pub(super) struct PurgeList {
-    /// The end of the history that was searched, and that of interim contents.
-    before: Option<(Timestamp, Timestamp)>,
-    /// The most nodes and versions that the present commit deletes.
+    /// The cutoffs used for the scan: one for the history and one for interim contents.
+    cutoffs: Option<(Timestamp, Timestamp)>,
+    /// The maximum number of nodes and versions that the current commit deletes.
     limit: usize,
     pub(super) versions: Vec<Vec<u8>>,
     pub(super) deleted: VecDeque<Vec<u8>>,
@@ -36,27 +37,31 @@ pub(super) struct PurgeList {
 pub(super) struct PurgeBacklog(Mutex<PurgeList>);
 
 impl PurgeBacklog {
-    /// Returns the history that `ops` purge at `at`.
+    /// Returns the expired history for the purge in `ops` to delete, or an empty list if `ops` contains no
+    /// purge. `at` is the time of the commit. Keys left over from the previous commit are reused if possible,
+    /// to avoid another scan.
     pub(super) fn take(&self, kv: &dyn Kv, ops: &[Op], at: Timestamp) -> Result<PurgeList> {
         for op in ops {
             let Op::PurgeHistory { before, interim_before, limit } = *op else { continue };
-            let mut left = std::mem::take(&mut *self.0.lock());
-            while let Some(key) = left.deleted.front()
+            let mut remaining = std::mem::take(&mut *self.0.lock());
+            while let Some(key) = remaining.deleted.front()
                 && kv.get(key)?.is_none()
             {
-                left.deleted.pop_front();
+                remaining.deleted.pop_front();
             }
-            let is_over = left.versions.is_empty() && left.deleted.is_empty();
-            if !is_over && left.before.is_some_and(|end| end.0 <= before && end.1 <= interim_before) {
-                return Ok(PurgeList { limit, ..left });
+            let is_exhausted = remaining.versions.is_empty() && remaining.deleted.is_empty();
+            if !is_exhausted
+                && remaining.cutoffs.is_some_and(|cutoff| cutoff.0 <= before && cutoff.1 <= interim_before)
+            {
+                return Ok(PurgeList { limit, ..remaining });
             }
             return Ok(PurgeList { limit, ..find_expired(kv, before, interim_before, at)? });
         }
         Ok(PurgeList::default())
     }
 
-    /// Keeps the rest for the next commit, after one that deleted `purged` nodes and versions. If it deleted
-    /// none, the next one searches again.
+    /// Saves the remaining keys for the next commit, after a commit that deleted `purged` nodes and versions.
+    /// If nothing was deleted, the next commit scans again.
     pub(super) fn put_back(&self, mut expired: PurgeList, purged: usize) {
         if purged > 0 {
             expired.versions.drain(..expired.limit.min(expired.versions.len()));
@@ -73,38 +78,39 @@ fn find_expired(
 ) -> Result<PurgeList> {
     let mut versions = Vec::new();
     let mut deleted = Vec::new();
-    collect_expired(kv, keys::INTERIMS, &mut versions, |old: OldVersion| old.until < interim_before)?;
-    collect_expired(kv, keys::VERSIONS, &mut versions, |old: OldVersion| old.until < before)?;
-    collect_expired(kv, keys::DELETED, &mut deleted, |gone: Deleted| gone.at < before)?;
-    collect_expired(kv, keys::UNLINKED, &mut versions, |gone: Deleted| gone.at < before)?;
-    collect_expired(kv, keys::FORMER_NAMES, &mut versions, |former: FormerName| former.until < before)?;
+    collect_expired(kv, keys::INTERIMS, &mut versions, |old: OldVersion| old.ended_at < interim_before)?;
+    collect_expired(kv, keys::VERSIONS, &mut versions, |old: OldVersion| old.ended_at < before)?;
+    collect_expired(kv, keys::DELETED, &mut deleted, |deletion: Deleted| deletion.at < before)?;
+    collect_expired(kv, keys::UNLINKED, &mut versions, |deletion: Deleted| deletion.at < before)?;
+    collect_expired(kv, keys::FORMER_NAMES, &mut versions, |former: FormerName| former.moved_at < before)?;
     collect_expired(kv, keys::ARRIVALS, &mut versions, |arrival: Arrival| arrival.at < before)?;
-    let done_before = before.min(Timestamp(at.0.saturating_sub(OPERATIONS_KEPT_NS)));
-    collect_expired(kv, keys::OPERATIONS, &mut versions, |done: Timestamp| done < done_before)?;
+    let op_id_cutoff = before.min(Timestamp(at.0.saturating_sub(OP_ID_RETENTION_NS)));
+    collect_expired(kv, keys::OPERATIONS, &mut versions, |applied_at: Timestamp| applied_at < op_id_cutoff)?;
     versions.extend(expired_authors(kv, before, at)?);
-    let before = Some((before, interim_before));
-    Ok(PurgeList { before, limit: 0, versions, deleted: deleted.into() })
+    let cutoffs = Some((before, interim_before));
+    Ok(PurgeList { cutoffs, limit: 0, versions, deleted: deleted.into() })
 }
 
-/// Adds the keys with `prefix` to `into` whose values `is_expired` accepts.
+/// Scans the keys that start with `prefix`, and adds a key to `expired_keys` if `is_expired` accepts its
+/// value.
 fn collect_expired<T: DeserializeOwned>(
     kv: &dyn Kv,
     prefix: &[u8],
-    into: &mut Vec<Vec<u8>>,
+    expired_keys: &mut Vec<Vec<u8>>,
     is_expired: impl Fn(T) -> bool,
 ) -> Result<()> {
-    each(kv, prefix, |key, value| {
+    for_each_pair(kv, prefix, |key, value| {
         if is_expired(keys::decode(value)?) {
-            into.push(key.to_vec());
+            expired_keys.push(key.to_vec());
         }
-        Ok(into.len() < EXPIRED_MAX)
+        Ok(expired_keys.len() < MAX_EXPIRED_KEYS)
     })
 }
 
-/// Returns the keys of authors that a purge of the history before `before` deletes, if it is `now`.
+/// Returns the keys of the author records to delete when purging history older than `before` at time `now`.
 fn expired_authors(kv: &dyn Kv, before: Timestamp, now: Timestamp) -> Result<Vec<Vec<u8>>> {
-    let before = before.min(Timestamp(now.0.saturating_sub(AUTHORS_KEPT_NS)));
-    let older = kv.keys(keys::AUTHORS, Some(&keys::before_author(before)), EXPIRED_MAX)?;
-    // The first one says who made the changes of that time.
+    let before = before.min(Timestamp(now.0.saturating_sub(AUTHOR_RETENTION_NS)));
+    let older = kv.keys(keys::AUTHORS, Some(&keys::before_author(before)), MAX_EXPIRED_KEYS)?;
+    // Keep the first record, which names the author in effect at the cutoff.
     Ok(older.into_iter().skip(1).collect())
 }

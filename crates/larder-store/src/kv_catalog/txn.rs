@@ -4,15 +4,14 @@
 use super::counts::Totals;
 use super::keys;
 use super::purge_list::PurgeList;
-use crate::catalog::{Author, CatalogChange, Committed, NodeTimes, RawTable, paged};
+use crate::catalog::{Author, CatalogChange, Committed, NodeTimes, RawTable, paginate};
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockOp;
 use larder_core::{Error, ErrorKind, Location, Name, Node, NodeId, OpId, ProjectNumber, Result, Timestamp};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::{Bound, Range};
 
-/// What a mirror does in the middle of the catalog's operations, because it stores more about nodes than the
-/// catalog knows.
+/// Callbacks that let a mirror take part in catalog operations, because it stores extra state about nodes.
 pub trait TxnHooks {
     /// Called before an operation of [`Txn::apply_local`] gives `node` a new version and ctime.
     fn before_local_change(&self, txn: &mut Txn<'_>, node: &Node) -> Result<()>;
@@ -20,24 +19,25 @@ pub trait TxnHooks {
     /// Called when a draft has lost its name.
     fn draft_removed(&self, txn: &mut Txn<'_>, at: &Location) -> Result<()>;
 
-    /// Returns folders that a purge must keep, whatever [`TxnHooks::is_needed`] says.
+    /// Returns folders that a purge must keep regardless of [`TxnHooks::is_needed`].
     fn needed_folders(&self, txn: &Txn<'_>) -> Result<HashSet<NodeId>>;
 
     /// Returns true if a purge must keep a deleted node.
     fn is_needed(&self, txn: &Txn<'_>, node: &Node) -> Result<bool>;
 
-    /// Returns a node with a link count that covers all its names, before a purge takes one of them.
+    /// Returns `node` with a link count that includes all its names. Called before a purge removes one of
+    /// them.
     fn with_all_names(&self, txn: &mut Txn<'_>, node: Node) -> Result<Node>;
 
-    /// Deletes what the mirror has stored about a node that is deleted for good.
+    /// Deletes the mirror's state about a node that is being permanently deleted.
     fn forget(&self, txn: &mut Txn<'_>, node: &Node) -> Result<()>;
 }
 
-/// Times that a node gets if the commit changes it.
+/// Timestamps from a device that are applied to a node if the commit changes that node.
 pub(super) struct AcceptedTimes {
     pub(super) times: NodeTimes,
     /// The version before the commit; `None` for a new node.
-    pub(super) version: Option<u64>,
+    pub(super) version_before: Option<u64>,
 }
 
 /// A commit in progress. Its reads see its own writes. [`Transactional`](super::Transactional) lists what a
@@ -45,46 +45,46 @@ pub(super) struct AcceptedTimes {
 pub struct Txn<'a> {
     kv: &'a dyn Kv,
     /// The history that the commit purges.
-    pub(super) expired: &'a PurgeList,
+    pub(super) purge_list: &'a PurgeList,
     /// Set for each commit of a mirror.
     pub(super) hooks: Option<&'a dyn TxnHooks>,
     edits: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     pub(super) at: Timestamp,
     pub(super) totals: Totals,
     pub(super) committed: Committed,
-    /// A purge has met a file in a deleted folder that has, or had, several names.
+    /// True if a purge has encountered a file in a deleted folder that is or was hard-linked.
     pub(super) purged_links: bool,
-    /// The operations are changes of this device that its server has not acknowledged.
+    /// True if the operations are local changes that the server has not acknowledged.
     pub(super) is_local: bool,
-    /// Times that nodes get at the end of the commit, if it changes them.
+    /// Timestamps that are applied at the end of the commit to the nodes that it has changed.
     pub(super) times: Vec<AcceptedTimes>,
-    /// Who makes the commit.
+    /// The author of the commit.
     pub(super) author: Option<Author>,
-    /// The project for which changed records are news.
-    pub(super) news: Option<ProjectNumber>,
-    /// Changes of locks, which are made at the end.
+    /// The project whose feed is notified of the changed records.
+    pub(super) feed_project: Option<ProjectNumber>,
+    /// Lock operations, which are applied at the end of the commit.
     pub(super) lock_ops: Vec<LockOp>,
-    /// Depths of folders that get names; cleared when a folder may have moved.
+    /// Cached depths of the folders that receive new entries. Cleared whenever a folder may have moved.
     pub(super) depths: HashMap<NodeId, usize>,
-    /// Ids that no node in the index has.
+    /// A range of node ids known to be absent from the index.
     free_ids: Range<u64>,
-    /// Keys of names that no node in the index has, all in one folder.
+    /// A range of entry keys, all in one folder, known to be absent from the index.
     free_names: Range<Vec<u8>>,
-    /// Folders that this commit created: the index has no names in them.
-    made: HashSet<NodeId>,
+    /// Folders created by this commit, which have no entries in the index.
+    new_folders: HashSet<NodeId>,
 }
 
 impl<'a> Txn<'a> {
-    /// Returns a commit without totals. It gets them when it has its turn.
+    /// Creates a transaction with empty totals. The real totals are filled in once it holds the commit lock.
     pub(super) fn new(
         kv: &'a dyn Kv,
         at: Timestamp,
-        expired: &'a PurgeList,
+        purge_list: &'a PurgeList,
         hooks: Option<&'a dyn TxnHooks>,
     ) -> Self {
         Self {
             kv,
-            expired,
+            purge_list,
             hooks,
             edits: BTreeMap::new(),
             at,
@@ -94,12 +94,12 @@ impl<'a> Txn<'a> {
             is_local: false,
             times: Vec::new(),
             author: None,
-            news: None,
+            feed_project: None,
             lock_ops: Vec::new(),
             depths: HashMap::new(),
             free_ids: 0..0,
             free_names: Vec::new()..Vec::new(),
-            made: HashSet::new(),
+            new_folders: HashSet::new(),
         }
     }
 
@@ -112,10 +112,10 @@ impl<'a> Txn<'a> {
     }
 
     /// Records an idempotency key.
-    pub(super) fn mark_done(&mut self, id: OpId) -> Result<()> {
+    pub(super) fn mark_applied(&mut self, id: OpId) -> Result<()> {
         let key = keys::operation(id);
         if self.read(&key)?.is_some() {
-            return Err(Error::exists("the operation was carried out before"));
+            return Err(Error::exists("the operation has already been applied"));
         }
         self.write(key, Some(keys::encode(&self.at)));
         Ok(())
@@ -133,12 +133,13 @@ impl<'a> Txn<'a> {
 
     /// Returns up to `limit` keys with `prefix`, in no particular order, including the changes of this
     /// commit.
-    pub fn keys_below(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>> {
-        let own = self.edits.range(prefix.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
+    pub fn keys_with_prefix(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>> {
+        let pending = self.edits.range(prefix.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
         let mut found: Vec<_> =
-            own.filter(|(_, v)| v.is_some()).map(|(k, _)| k.clone()).take(limit).collect();
-        let mut stored =
-            paged(|last: Option<&Vec<u8>>| self.kv.keys(prefix, last.map(Vec::as_slice), super::PAGE));
+            pending.filter(|(_, v)| v.is_some()).map(|(k, _)| k.clone()).take(limit).collect();
+        let mut stored = paginate(|last: Option<&Vec<u8>>| {
+            self.kv.keys(prefix, last.map(Vec::as_slice), super::PAGE_SIZE)
+        });
         while found.len() < limit
             && let Some(key) = stored.next()
         {
@@ -148,18 +149,18 @@ impl<'a> Txn<'a> {
         Ok(found)
     }
 
-    /// Returns some pairs with `prefix` after the key `after`, in order, including the changes of this
-    /// commit. Returns none only if there are no more.
+    /// Returns the next page of pairs with `prefix` after the key `after`, in order, including this commit's
+    /// changes. The page may be shorter or longer than `limit`, and is empty only at the end.
     pub fn pairs_after(&self, prefix: &[u8], after: &[u8], limit: usize) -> Result<Vec<KeyValue>> {
         let mut after = after.to_vec();
         loop {
             let page = self.kv.scan(prefix, Some(&after), limit)?;
             let end = page.last().filter(|_| page.len() == limit).map(|(last, _)| last.clone());
             let mut found: BTreeMap<Vec<u8>, Vec<u8>> = page.into_iter().collect();
-            let own = self.edits.range::<[u8], _>((Bound::Excluded(&after[..]), Bound::Unbounded));
+            let pending = self.edits.range::<[u8], _>((Bound::Excluded(&after[..]), Bound::Unbounded));
             let is_within =
                 |key: &[u8]| key.starts_with(prefix) && end.as_deref().is_none_or(|end| key <= end);
-            for (key, value) in own.take_while(|(key, _)| is_within(key)) {
+            for (key, value) in pending.take_while(|(key, _)| is_within(key)) {
                 match value {
                     Some(value) => found.insert(key.clone(), value.clone()),
                     None => found.remove(key),
@@ -173,7 +174,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Returns a node, if it exists.
-    pub fn node_if(&self, id: NodeId) -> Result<Option<Node>> {
+    pub fn find_node(&self, id: NodeId) -> Result<Option<Node>> {
         self.read(&keys::node(id))?.map(|bytes| keys::decode(&bytes)).transpose()
     }
 
@@ -184,7 +185,7 @@ impl<'a> Txn<'a> {
 
     /// Returns a node; `NotFound` if there is none.
     pub fn node(&self, id: NodeId) -> Result<Node> {
-        self.node_if(id)?.ok_or_else(|| Error::not_found(format!("node {id} not found")))
+        self.find_node(id)?.ok_or_else(|| Error::not_found(format!("node {id} not found")))
     }
 
     /// Returns a folder that exists and is not deleted itself.
@@ -199,10 +200,10 @@ impl<'a> Txn<'a> {
         Ok(node)
     }
 
-    /// Returns the id of the node that `name` in `parent` leads to.
+    /// Returns the id of the node that `name` in `parent` refers to.
     pub fn entry(&self, parent: NodeId, name: &Name) -> Result<Option<NodeId>> {
         let key = keys::entry(parent, name);
-        let id = if self.made.contains(&parent) || self.free_names.contains(&key) {
+        let id = if self.new_folders.contains(&parent) || self.free_names.contains(&key) {
             self.edits.get(&key).cloned().flatten()
         } else {
             self.read(&key)?
@@ -210,22 +211,22 @@ impl<'a> Txn<'a> {
         id.map(|id| keys::decode_id(&id)).transpose()
     }
 
-    /// Returns true if `name` in `parent` leads to a node. For names in ascending order the index is asked
-    /// only three times, because a copy fills a folder in many commits.
+    /// Returns true if `name` exists in `parent`. Checking a run of names in ascending order costs only three
+    /// index reads in total, which matters because a recursive copy fills a folder over many commits.
     pub(super) fn is_taken(&mut self, parent: NodeId, name: &Name) -> Result<bool> {
         let key = keys::entry(parent, name);
         if let Some(node) = self.edits.get(&key) {
             return Ok(node.is_some());
         }
-        if self.made.contains(&parent) || self.free_names.contains(&key) {
+        if self.new_folders.contains(&parent) || self.free_names.contains(&key) {
             return Ok(false);
         }
         if self.kv.get(&key)?.is_some() {
             return Ok(true);
         }
-        let folder = keys::entries(parent);
-        let end = if self.free_names.start.starts_with(&folder) {
-            let next = self.kv.scan(&folder, Some(&key), 1)?.pop();
+        let folder_prefix = keys::entries(parent);
+        let end = if self.free_names.start.starts_with(&folder_prefix) {
+            let next = self.kv.scan(&folder_prefix, Some(&key), 1)?.pop();
             next.map_or_else(|| keys::entries(NodeId(parent.0.saturating_add(1))), |(next, _)| next)
         } else {
             // For a single name, a lookup is cheaper than a scan.
@@ -235,17 +236,17 @@ impl<'a> Txn<'a> {
         Ok(false)
     }
 
-    /// Returns true if node `id` exists. For consecutive ids the index is asked only once, because a copy
-    /// creates many nodes while other commits wait.
-    pub(super) fn is_known(&mut self, id: NodeId) -> Result<bool> {
+    /// Returns true if node `id` exists. A run of consecutive ids shares one index scan, because a recursive
+    /// copy creates many nodes while other commits wait.
+    pub(super) fn exists(&mut self, id: NodeId) -> Result<bool> {
         if let Some(node) = self.edits.get(&keys::node(id)) {
             return Ok(node.is_some());
         }
         if self.free_ids.is_empty() {
             // For a single node, a lookup is cheaper than a scan.
-            let is_known = self.kv.get(&keys::node(id))?.is_some();
-            self.free_ids = if is_known { 0..0 } else { id.0..id.0 + 1 };
-            return Ok(is_known);
+            let exists = self.kv.get(&keys::node(id))?.is_some();
+            self.free_ids = if exists { 0..0 } else { id.0..id.0 + 1 };
+            return Ok(exists);
         }
         if !self.free_ids.contains(&id.0) {
             let before = id.0.checked_sub(1).map(|id| keys::node(NodeId(id)));
@@ -257,19 +258,19 @@ impl<'a> Txn<'a> {
     }
 
     /// Records a folder that this commit created with an id that no node had before.
-    pub(super) fn note_made(&mut self, folder: NodeId) {
-        self.made.insert(folder);
+    pub(super) fn record_new_folder(&mut self, folder: NodeId) {
+        self.new_folders.insert(folder);
     }
 
-    /// Returns the node that `name` in `parent` leads to; `NotFound` if there is none.
-    pub fn named(&self, parent: NodeId, name: &Name) -> Result<Node> {
+    /// Returns the node that `name` in `parent` refers to, or `NotFound`.
+    pub fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         match self.entry(parent, name)? {
             Some(id) => self.node(id),
             None => Err(Error::not_found(format!("{name} not found"))),
         }
     }
 
-    /// Stores a node as it is.
+    /// Stores a node without changing its version or ctime.
     pub fn save(&mut self, node: &Node) {
         self.write(keys::node(node.id), Some(keys::encode(node)));
     }
@@ -286,22 +287,22 @@ impl<'a> Txn<'a> {
     }
 
     /// Adds `name` to `parent` and updates the folder.
-    pub(super) fn name_node(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
-        self.note_link(parent, &name, node, true);
+    pub(super) fn link_entry(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
+        self.record_link(parent, &name, node, true);
         self.put_entry(parent, name, node.id);
         self.touch_folder(parent, i64::from(node.is_folder()))
     }
 
-    /// Lets `name` in `parent` lead to `node`, and reports that. Changes neither the node nor the folder.
+    /// Points `name` in `parent` at `node` and reports the change. Updates neither the node nor the folder.
     pub fn put_entry(&mut self, parent: NodeId, name: Name, node: NodeId) {
         self.write(keys::entry(parent, &name), Some(node.0.to_be_bytes().to_vec()));
-        self.report(CatalogChange::Named { parent, name, node });
+        self.report(CatalogChange::Linked { parent, name, node });
     }
 
-    /// Does the opposite of [`Txn::put_entry`].
+    /// Removes `name` from `parent` and reports the change. The inverse of [`Txn::put_entry`].
     pub fn remove_entry(&mut self, parent: NodeId, name: Name, node: NodeId) {
         self.write(keys::entry(parent, &name), None);
-        self.report(CatalogChange::Unnamed { parent, name, node });
+        self.report(CatalogChange::Unlinked { parent, name, node });
     }
 
     /// Adds a change to the feed.
@@ -310,42 +311,43 @@ impl<'a> Txn<'a> {
     }
 
     /// Removes `name` from `parent` and updates the folder.
-    pub(super) fn unname_node(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
-        self.note_link(parent, &name, node, false);
+    pub(super) fn unlink_entry(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
+        self.record_link(parent, &name, node, false);
         self.remove_entry(parent, name, node.id);
         self.touch_folder(parent, -i64::from(node.is_folder()))
     }
 
-    /// Records, below the file itself, that it got or lost one of several names.
-    pub fn note_link(&mut self, parent: NodeId, name: &Name, file: &Node, is_there: bool) {
+    /// Records, keyed by the file, that one of its several hard links was added or removed.
+    pub fn record_link(&mut self, parent: NodeId, name: &Name, file: &Node, exists: bool) {
         if !file.is_folder() && file.nlink > 1 {
-            self.write(keys::link(file.id, parent, name), is_there.then(Vec::new));
+            self.write(keys::link(file.id, parent, name), exists.then(Vec::new));
         }
     }
 
-    fn touch_folder(&mut self, id: NodeId, subfolders: i64) -> Result<()> {
+    fn touch_folder(&mut self, id: NodeId, subfolder_delta: i64) -> Result<()> {
         let mut folder = self.node(id)?;
         folder.mtime = self.at;
-        // On a device, the count may come from the server, which does not know new subfolders yet. But only a
-        // deleted folder has fewer than 2 links.
+        // On a device, the link count may come from the server, which does not know about new subfolders yet,
+        // so removing one could make the count too low. Keep it at 2 or more, because only a deleted folder
+        // has fewer links.
         if folder.nlink > 0 {
-            folder.nlink = folder.nlink.saturating_add_signed(subfolders as i32).max(2);
+            folder.nlink = folder.nlink.saturating_add_signed(subfolder_delta as i32).max(2);
         }
         self.save_changed(folder)
     }
 
-    /// Deletes a node without a name, and all its records.
-    pub(super) fn forget(&mut self, node: &Node) -> Result<()> {
+    /// Permanently deletes a node that has no names left, along with all its records.
+    pub(super) fn delete_permanently(&mut self, node: &Node) -> Result<()> {
         let id = node.id;
-        let records =
+        let prefixes =
             [keys::xattr(id, &[]), keys::versions(id), keys::interims(id), keys::draft(id), keys::links(id)];
-        for prefix in records {
-            for key in self.keys_below(&prefix, usize::MAX)? {
+        for prefix in prefixes {
+            for key in self.keys_with_prefix(&prefix, usize::MAX)? {
                 self.write(key, None);
             }
         }
         if node.is_folder() {
-            self.write(keys::stamp(id), None);
+            self.write(keys::change_token(id), None);
             self.write(keys::record(RawTable::Restores, &id.0.to_be_bytes()), None);
         }
         if let Some(hooks) = self.hooks {

@@ -1,10 +1,11 @@
-//! An index of the locks. The cost of a check depends on the depth of a node, not on the number of locks.
+//! An in-memory index of locks. The cost of a check depends on the depth of the node, not on the number of
+//! locks.
 //!
-//! Each folder above a locked node has a [`LockedNode`] that counts the locks on it and below it. To check a
-//! node, walk up from it once; to check everything below a folder, read one count. The index stores each
-//! parent as of the time when the lock was taken, and [`LockIndex::follow`] updates it.
+//! Every ancestor of a locked node has a [`LockedNode`] that counts the locks on and below it. Checking a
+//! node takes one walk up the tree, and checking a whole subtree reads one counter. Parents are recorded when
+//! a lock is acquired, and updated by [`LockIndex::reparent`].
 //!
-//! It reads no catalog: callers pass the folders above a node, the nearest first.
+//! The index never reads the catalog. Callers pass in a node's ancestors, nearest first.
 
 use super::lock_record::{HeldLock, Lock};
 use larder_core::NodeId;
@@ -48,23 +49,23 @@ struct LockedNode {
     /// The parent folder; the node itself for the root and for a deleted node.
     parent: NodeId,
     /// Child nodes with locks on them or below them.
-    inner: BTreeSet<NodeId>,
+    children: BTreeSet<NodeId>,
     /// Tokens of the locks on this node.
     tokens: BTreeSet<String>,
     /// Locks on this node that cover everything below it.
     deep: LockCounts,
-    /// Locks on this node that cover it alone.
+    /// Locks on this node that cover only the node itself.
     shallow: LockCounts,
     /// Locks on this node and below it.
     within: LockCounts,
 }
 
 impl LockedNode {
-    fn alone(node: NodeId) -> LockedNode {
-        let inner = BTreeSet::new();
+    fn detached(node: NodeId) -> LockedNode {
+        let children = BTreeSet::new();
         let tokens = BTreeSet::new();
         let none = LockCounts::default();
-        LockedNode { parent: node, inner, tokens, deep: none, shallow: none, within: none }
+        LockedNode { parent: node, children, tokens, deep: none, shallow: none, within: none }
     }
 }
 
@@ -72,10 +73,10 @@ impl LockedNode {
 #[derive(Debug, Default)]
 pub struct LockIndex {
     locks: HashMap<String, HeldLock>,
-    places: HashMap<NodeId, LockedNode>,
+    nodes: HashMap<NodeId, LockedNode>,
     /// Tokens of the locks of each user.
-    users: HashMap<String, BTreeSet<String>>,
-    ends: BTreeSet<(Duration, String)>,
+    tokens_by_user: HashMap<String, BTreeSet<String>>,
+    deadlines: BTreeSet<(Duration, String)>,
     /// Tokens of expired locks whose records still have to be deleted.
     expired: Vec<String>,
 }
@@ -86,8 +87,8 @@ impl LockIndex {
     }
 
     /// Returns the number of locks that a user holds.
-    pub(super) fn held_by(&self, user: &str) -> usize {
-        self.users.get(user).map_or(0, BTreeSet::len)
+    pub(super) fn count_for_user(&self, user: &str) -> usize {
+        self.tokens_by_user.get(user).map_or(0, BTreeSet::len)
     }
 
     /// Returns the lock with this token.
@@ -96,24 +97,25 @@ impl LockIndex {
     }
 
     /// Returns the tokens of all locks of a user, sorted.
-    pub fn tokens_of(&self, user: &str) -> Vec<String> {
-        self.users.get(user).into_iter().flatten().cloned().collect()
+    pub fn user_tokens(&self, user: &str) -> Vec<String> {
+        self.tokens_by_user.get(user).into_iter().flatten().cloned().collect()
     }
 
-    /// Returns the tokens of the locks that spare `user`.
-    pub(super) fn sparing(&self, user: &str) -> impl Iterator<Item = &str> {
-        let own = self.users.get(user).into_iter().flatten().map(String::as_str);
-        own.filter(|token| self.locks.get(*token).is_some_and(|held| held.lock.spares_user))
+    /// Returns the tokens of the locks of `user` that allow their holder to make changes without presenting
+    /// the token.
+    pub(super) fn exempt_tokens(&self, user: &str) -> impl Iterator<Item = &str> {
+        let own = self.tokens_by_user.get(user).into_iter().flatten().map(String::as_str);
+        own.filter(|token| self.locks.get(*token).is_some_and(|held| held.lock.exempts_holder))
     }
 
-    /// Returns true if a lock has expired at `uptime`.
+    /// Returns true if any lock has expired by `uptime`.
     pub(super) fn has_expired(&self, uptime: Duration) -> bool {
-        self.ends.first().is_some_and(|(deadline, _)| *deadline <= uptime)
+        self.deadlines.first().is_some_and(|(deadline, _)| *deadline <= uptime)
     }
 
     /// Removes the locks that have expired at `uptime`.
     pub(super) fn expire(&mut self, uptime: Duration) {
-        while let Some((deadline, token)) = self.ends.first().cloned()
+        while let Some((deadline, token)) = self.deadlines.first().cloned()
             && deadline <= uptime
         {
             self.remove(&token);
@@ -127,75 +129,75 @@ impl LockIndex {
     }
 
     /// Adds a lock.
-    pub(super) fn insert(&mut self, held: HeldLock, above: &[NodeId]) {
+    pub(super) fn insert(&mut self, held: HeldLock, ancestors: &[NodeId]) {
         let root = held.lock.root;
-        let tally = LockCounts::from_lock(&held.lock);
-        // If a move was not reported, the node must not be in two chains.
-        for (depth, parent) in above.iter().enumerate() {
-            let node = if depth == 0 { root } else { above[depth - 1] };
-            if self.places.get(&node).is_some_and(|place| place.parent != node && place.parent != *parent) {
-                self.follow(node, &above[depth..]);
+        let counts = LockCounts::from_lock(&held.lock);
+        // Repair the parent chain in case a move was not reported, so that no node ends up in two chains.
+        for (depth, parent) in ancestors.iter().enumerate() {
+            let node = if depth == 0 { root } else { ancestors[depth - 1] };
+            if self.nodes.get(&node).is_some_and(|entry| entry.parent != node && entry.parent != *parent) {
+                self.reparent(node, &ancestors[depth..]);
             }
         }
-        self.attach(root, above, tally);
-        let place = self.places.entry(root).or_insert_with(|| LockedNode::alone(root));
-        place.tokens.insert(held.lock.token.clone());
+        self.attach(root, ancestors, counts);
+        let entry = self.nodes.entry(root).or_insert_with(|| LockedNode::detached(root));
+        entry.tokens.insert(held.lock.token.clone());
         if held.lock.deep {
-            place.deep.add(tally)
+            entry.deep.add(counts)
         } else {
-            place.shallow.add(tally)
+            entry.shallow.add(counts)
         }
-        // It may have expired while it was renewed.
+        // The lock may have expired while it was being renewed.
         self.expired.retain(|token| *token != held.lock.token);
-        self.users.entry(held.lock.user.clone()).or_default().insert(held.lock.token.clone());
-        self.ends.insert((held.deadline, held.lock.token.clone()));
+        self.tokens_by_user.entry(held.lock.user.clone()).or_default().insert(held.lock.token.clone());
+        self.deadlines.insert((held.deadline, held.lock.token.clone()));
         self.locks.insert(held.lock.token.clone(), held);
     }
 
     /// Removes a lock.
     pub(super) fn remove(&mut self, token: &str) {
         let Some(held) = self.locks.remove(token) else { return };
-        self.ends.remove(&(held.deadline, token.to_owned()));
+        self.deadlines.remove(&(held.deadline, token.to_owned()));
         let root = held.lock.root;
-        let tally = LockCounts::from_lock(&held.lock);
-        if let Some(place) = self.places.get_mut(&root) {
-            place.tokens.remove(token);
-            if held.lock.deep { place.deep.remove(tally) } else { place.shallow.remove(tally) }
+        let counts = LockCounts::from_lock(&held.lock);
+        if let Some(entry) = self.nodes.get_mut(&root) {
+            entry.tokens.remove(token);
+            if held.lock.deep { entry.deep.remove(counts) } else { entry.shallow.remove(counts) }
         }
-        self.detach(root, tally);
-        if let Some(tokens) = self.users.get_mut(&held.lock.user) {
+        self.detach(root, counts);
+        if let Some(tokens) = self.tokens_by_user.get_mut(&held.lock.user) {
             tokens.remove(token);
             if tokens.is_empty() {
-                self.users.remove(&held.lock.user);
+                self.tokens_by_user.remove(&held.lock.user);
             }
         }
     }
 
-    /// Counts the locks that cover `node`: those on it, and deep ones above.
-    pub(super) fn count_covering(&self, node: NodeId, above: &[NodeId]) -> LockCounts {
+    /// Counts the locks that cover `node`: the locks on the node itself, and the deep locks on its ancestors.
+    pub(super) fn count_covering(&self, node: NodeId, ancestors: &[NodeId]) -> LockCounts {
         let mut found = LockCounts::default();
-        if let Some(place) = self.places.get(&node) {
-            found.add(place.deep);
-            found.add(place.shallow);
+        if let Some(entry) = self.nodes.get(&node) {
+            found.add(entry.deep);
+            found.add(entry.shallow);
         }
-        for place in above.iter().filter_map(|folder| self.places.get(folder)) {
-            found.add(place.deep);
+        for entry in ancestors.iter().filter_map(|folder| self.nodes.get(folder)) {
+            found.add(entry.deep);
         }
         found
     }
 
     /// Returns the locks on `node`, sorted by token.
-    pub fn on(&self, node: NodeId) -> impl Iterator<Item = &HeldLock> {
-        let tokens = self.places.get(&node).into_iter().flat_map(|place| &place.tokens);
+    pub fn locks_on(&self, node: NodeId) -> impl Iterator<Item = &HeldLock> {
+        let tokens = self.nodes.get(&node).into_iter().flat_map(|entry| &entry.tokens);
         tokens.filter_map(|token| self.locks.get(token))
     }
 
-    /// Returns the locks that cover `node`, sorted by token. `above` are the folders above it, the nearest
+    /// Returns the locks that cover `node`, sorted by token. `ancestors` lists the node's ancestors, nearest
     /// first.
-    pub fn covering(&self, node: NodeId, above: &[NodeId]) -> Vec<&HeldLock> {
-        let mut found: Vec<&HeldLock> = self.on(node).collect();
-        for folder in above {
-            found.extend(self.on(*folder).filter(|held| held.lock.deep));
+    pub fn covering(&self, node: NodeId, ancestors: &[NodeId]) -> Vec<&HeldLock> {
+        let mut found: Vec<&HeldLock> = self.locks_on(node).collect();
+        for folder in ancestors {
+            found.extend(self.locks_on(*folder).filter(|held| held.lock.deep));
         }
         found.sort_by(|a, b| a.lock.token.cmp(&b.lock.token));
         found
@@ -206,12 +208,12 @@ impl LockIndex {
         &self,
         tokens: impl Iterator<Item = &'a str>,
         node: NodeId,
-        above: &[NodeId],
+        ancestors: &[NodeId],
     ) -> Vec<&HeldLock> {
         let mut found: Vec<&HeldLock> = tokens.filter_map(|token| self.find(token)).collect();
         if !found.is_empty() {
-            let above: HashSet<NodeId> = above.iter().copied().collect();
-            let covers = |lock: &Lock| lock.root == node || lock.deep && above.contains(&lock.root);
+            let ancestors: HashSet<NodeId> = ancestors.iter().copied().collect();
+            let covers = |lock: &Lock| lock.root == node || lock.deep && ancestors.contains(&lock.root);
             found.retain(|held| covers(&held.lock));
         }
         found
@@ -219,52 +221,52 @@ impl LockIndex {
 
     /// Counts the locks on `top` and below it.
     pub(super) fn count_within(&self, top: NodeId) -> LockCounts {
-        self.places.get(&top).map_or(LockCounts::default(), |place| place.within)
+        self.nodes.get(&top).map_or(LockCounts::default(), |entry| entry.within)
     }
 
     /// Counts the locks below `top`, without those on it.
     pub(super) fn count_below(&self, top: NodeId) -> LockCounts {
-        let Some(place) = self.places.get(&top) else { return LockCounts::default() };
-        let mut below = place.within;
-        below.remove(place.deep);
-        below.remove(place.shallow);
+        let Some(entry) = self.nodes.get(&top) else { return LockCounts::default() };
+        let mut below = entry.within;
+        below.remove(entry.deep);
+        below.remove(entry.shallow);
         below
     }
 
     /// Returns any lock on `top` or below it.
     pub(super) fn any_within(&self, top: NodeId) -> Option<&HeldLock> {
-        let mut at = top;
+        let mut current = top;
         loop {
-            let place = self.places.get(&at)?;
-            match (place.tokens.first(), place.inner.first()) {
+            let entry = self.nodes.get(&current)?;
+            match (entry.tokens.first(), entry.children.first()) {
                 (Some(token), _) => return self.locks.get(token),
-                (None, Some(inner)) => at = *inner,
+                (None, Some(child)) => current = *child,
                 (None, None) => return None,
             }
         }
     }
 
-    /// Returns the locks with these tokens that are on `top` or below it. Visits each folder above them once.
+    /// Returns the locks with these tokens that are on or below `top`. Each ancestor is visited only once.
     pub(super) fn within_among<'a>(
         &self,
         tokens: impl Iterator<Item = &'a str>,
         top: NodeId,
     ) -> Vec<&HeldLock> {
-        let mut known = HashMap::from([(top, true)]);
+        let mut cache = HashMap::from([(top, true)]);
         let mut is_within = |held: &&HeldLock| {
-            let mut at = held.lock.root;
-            let mut way = Vec::new();
+            let mut current = held.lock.root;
+            let mut path = Vec::new();
             let found = loop {
-                if let Some(found) = known.get(&at) {
+                if let Some(found) = cache.get(&current) {
                     break *found;
                 }
-                way.push(at);
-                match self.places.get(&at) {
-                    Some(place) if place.parent != at => at = place.parent,
+                path.push(current);
+                match self.nodes.get(&current) {
+                    Some(entry) if entry.parent != current => current = entry.parent,
                     _ => break false,
                 }
             };
-            known.extend(way.into_iter().map(|folder| (folder, found)));
+            cache.extend(path.into_iter().map(|folder| (folder, found)));
             found
         };
         tokens.filter_map(|token| self.find(token)).filter(|held| is_within(held)).collect()
@@ -273,71 +275,71 @@ impl LockIndex {
     /// Returns the tokens of the locks on `top` and below it.
     pub fn tokens_within(&self, top: NodeId) -> Vec<String> {
         let mut tokens = Vec::new();
-        let mut open = vec![top];
-        while let Some(place) = open.pop().and_then(|id| self.places.get(&id)) {
-            tokens.extend(place.tokens.iter().cloned());
-            open.extend(&place.inner);
+        let mut stack = vec![top];
+        while let Some(entry) = stack.pop().and_then(|id| self.nodes.get(&id)) {
+            tokens.extend(entry.tokens.iter().cloned());
+            stack.extend(&entry.children);
         }
         tokens
     }
 
     /// Returns true if there is a lock on `node` or below it.
     pub(super) fn has_locks_within(&self, node: NodeId) -> bool {
-        self.places.contains_key(&node)
+        self.nodes.contains_key(&node)
     }
 
-    /// Updates the index for a node that got another parent.
-    pub(super) fn follow(&mut self, node: NodeId, above: &[NodeId]) {
-        let Some(place) = self.places.get(&node) else { return };
-        let parent = place.parent;
-        let tally = place.within;
+    /// Updates the index after a node has moved to a new parent.
+    pub(super) fn reparent(&mut self, node: NodeId, ancestors: &[NodeId]) {
+        let Some(entry) = self.nodes.get(&node) else { return };
+        let parent = entry.parent;
+        let counts = entry.within;
         if parent != node {
-            if let Some(folder) = self.places.get_mut(&parent) {
-                folder.inner.remove(&node);
+            if let Some(folder) = self.nodes.get_mut(&parent) {
+                folder.children.remove(&node);
             }
-            self.detach(parent, tally);
+            self.detach(parent, counts);
         }
-        if let Some(place) = self.places.get_mut(&node) {
-            place.parent = node;
-            place.within = LockCounts::default();
+        if let Some(entry) = self.nodes.get_mut(&node) {
+            entry.parent = node;
+            entry.within = LockCounts::default();
         }
-        self.attach(node, above, tally);
+        self.attach(node, ancestors, counts);
     }
 
-    /// Adds `tally` at `node` and at the folders above it, which are sorted from the nearest.
-    fn attach(&mut self, node: NodeId, above: &[NodeId], tally: LockCounts) {
-        let mut below = None;
-        for at in std::iter::once(node).chain(above.iter().copied()) {
-            let place = self.places.entry(at).or_insert_with(|| LockedNode::alone(at));
-            place.within.add(tally);
-            if let Some(below) = below {
-                place.inner.insert(below);
+    /// Adds `counts` to `node` and to its ancestors, which are listed nearest first.
+    fn attach(&mut self, node: NodeId, ancestors: &[NodeId], counts: LockCounts) {
+        let mut child = None;
+        for current in std::iter::once(node).chain(ancestors.iter().copied()) {
+            let entry = self.nodes.entry(current).or_insert_with(|| LockedNode::detached(current));
+            entry.within.add(counts);
+            if let Some(child) = child {
+                entry.children.insert(child);
             }
-            if let Some(below) = below.and_then(|below| self.places.get_mut(&below)) {
-                below.parent = at;
+            if let Some(child) = child.and_then(|child| self.nodes.get_mut(&child)) {
+                child.parent = current;
             }
-            below = Some(at);
+            child = Some(current);
         }
     }
 
-    /// Subtracts `tally` at `node` and at the folders above it, and drops nodes that have none left.
-    fn detach(&mut self, node: NodeId, tally: LockCounts) {
-        let mut at = node;
+    /// Subtracts `counts` from `node` and its ancestors, and removes nodes that have no locks left.
+    fn detach(&mut self, node: NodeId, counts: LockCounts) {
+        let mut current = node;
         loop {
-            let Some(place) = self.places.get_mut(&at) else { return };
-            place.within.remove(tally);
-            let parent = place.parent;
-            let is_empty = place.within.is_empty();
+            let Some(entry) = self.nodes.get_mut(&current) else { return };
+            entry.within.remove(counts);
+            let parent = entry.parent;
+            let is_empty = entry.within.is_empty();
             if is_empty {
-                self.places.remove(&at);
-                if let Some(folder) = self.places.get_mut(&parent) {
-                    folder.inner.remove(&at);
+                self.nodes.remove(&current);
+                if let Some(folder) = self.nodes.get_mut(&parent) {
+                    folder.children.remove(&current);
                 }
             }
-            if parent == at {
+            if parent == current {
                 return;
             }
-            at = parent;
+            current = parent;
         }
     }
 }

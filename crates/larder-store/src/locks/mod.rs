@@ -1,97 +1,99 @@
-//! WebDAV locks of a project, in memory. Commits of its catalog change them, together with their records, so
-//! a lock and a commit never miss each other.
+//! A project's WebDAV locks, kept in memory. Catalog commits update them together with their stored records,
+//! so a lock cannot race with a commit.
 //!
-//! Source: RFC 4918 § 6 and § 7. A lock belongs to a node. A deep lock covers everything below it. A lock on
-//! a folder also protects the names in the folder.
+//! A lock belongs to a node, and a deep lock also covers its descendants. A lock on a folder protects the
+//! folder's entries too. Source: RFC 4918 § 6 and § 7.
 //!
-//! `index` finds the locks around a node, `check` decides whether one prevents a change, and `lock_record`
-//! has their records.
+//! `index` finds the locks that affect a node, `check` decides whether they block a change, and `lock_record`
+//! defines the stored form.
 
 mod check;
 mod index;
 mod lock_record;
 
-pub use check::locked;
+pub use check::locked_error;
 pub use index::LockIndex;
-pub use lock_record::{HeldLock, LOCK_MAX_S, Lock, LockHolder, LockOp};
+pub use lock_record::{HeldLock, Lock, LockHolder, LockOp, MAX_LOCK_TIMEOUT_S};
 
 use larder_core::{Error, NodeId, Result};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A lock, and the folders above the locked node, the nearest first.
-pub struct PlacedLock {
+/// A lock together with the ancestors of the locked node.
+pub struct LockWithAncestors {
     /// The lock.
     pub held: HeldLock,
-    /// The folders.
-    pub above: Vec<NodeId>,
+    /// The ancestors, nearest first.
+    pub ancestors: Vec<NodeId>,
 }
 
-/// The changes of a commit to locks.
+/// The locks that a commit acquires and releases.
 #[derive(Default)]
 pub(crate) struct LockChanges {
     /// New and renewed locks.
-    pub(crate) taken: Vec<PlacedLock>,
-    /// Tokens, also of locks that are not held any more.
-    pub(crate) ended: Vec<String>,
+    pub(crate) acquired: Vec<LockWithAncestors>,
+    /// The tokens of the locks to release, which may include locks that are no longer held.
+    pub(crate) released: Vec<String>,
 }
 
 impl LockChanges {
     pub(crate) fn is_empty(&self) -> bool {
-        self.taken.is_empty() && self.ended.is_empty()
+        self.acquired.is_empty() && self.released.is_empty()
     }
 }
 
 /// All locks of a project.
 #[derive(Default)]
 pub struct LockTable {
-    held: RwLock<LockIndex>,
-    /// True if there may be locks. Changes only while `held` is locked.
-    is_used: AtomicBool,
+    index: RwLock<LockIndex>,
+    /// True if there may be locks. Changes only while `index` is locked.
+    has_locks: AtomicBool,
 }
 
 impl LockTable {
     /// Returns true if no lock is held. Reads only a flag.
     pub fn is_empty(&self) -> bool {
-        !self.is_used.load(Ordering::Acquire)
+        !self.has_locks.load(Ordering::Acquire)
     }
 
-    /// Returns the locks without those that have expired at `uptime`, the time since the machine booted. Do
-    /// not commit while you hold them.
+    /// Drops the locks that have expired at `uptime` (the time since boot) and returns a read guard on the
+    /// rest. Do not commit while holding the guard.
     pub fn read(&self, uptime: Duration) -> RwLockReadGuard<'_, LockIndex> {
-        let held = self.held.read();
-        if !held.has_expired(uptime) {
-            return held;
+        let index = self.index.read();
+        if !index.has_expired(uptime) {
+            return index;
         }
-        drop(held);
-        let mut held = self.held.write();
-        held.expire(uptime);
-        self.note_use(&held);
-        RwLockWriteGuard::downgrade(held)
+        drop(index);
+        let mut index = self.index.write();
+        index.expire(uptime);
+        self.update_flag(&index);
+        RwLockWriteGuard::downgrade(index)
     }
 
-    /// Replaces all locks by those that an earlier process has left. Its successor calls this once.
-    pub fn load(&self, locks: Vec<PlacedLock>) {
-        let mut held = self.held.write();
-        *held = LockIndex::default();
-        locks.into_iter().for_each(|PlacedLock { held: lock, above }| held.insert(lock, &above));
-        self.note_use(&held);
+    /// Replaces all locks with those persisted by an earlier process. Called once at startup.
+    pub fn load(&self, locks: Vec<LockWithAncestors>) {
+        let mut index = self.index.write();
+        *index = LockIndex::default();
+        locks
+            .into_iter()
+            .for_each(|LockWithAncestors { held: lock, ancestors }| index.insert(lock, &ancestors));
+        self.update_flag(&index);
     }
 
-    /// Forgets a lock that no client got. Its record may stay, if the disk has failed.
+    /// Forgets a lock that was never granted to a client. Its record may remain if the disk has failed.
     pub fn forget(&self, token: &str) {
-        let mut held = self.held.write();
-        held.remove(token);
-        self.note_use(&held);
+        let mut index = self.index.write();
+        index.remove(token);
+        self.update_flag(&index);
     }
 
     /// Checks that a lock can be taken at `uptime`.
     ///
     /// # Errors
     /// `Locked` if it overlaps with another one, unless both are shared; `NoSpace` for too many locks.
-    pub(crate) fn check_new(&self, lock: &PlacedLock, uptime: Duration) -> Result<()> {
-        self.read(uptime).check_new(&lock.held.lock, &lock.above)
+    pub(crate) fn check_new(&self, lock: &LockWithAncestors, uptime: Duration) -> Result<()> {
+        self.read(uptime).check_new(&lock.held.lock, &lock.ancestors)
     }
 
     /// Checks that a lock is held, and can be renewed.
@@ -99,27 +101,28 @@ impl LockTable {
     /// # Errors
     /// `NotFound`.
     pub(crate) fn check_held(&self, token: &str) -> Result<()> {
-        match self.held.read().find(token) {
+        match self.index.read().find(token) {
             Some(_) => Ok(()),
             None => Err(Error::not_found(format!("lock {token} does not exist or has expired"))),
         }
     }
 
     /// Returns the node that the lock with this token is on, if it is held.
-    pub(crate) fn node_of(&self, token: &str) -> Option<NodeId> {
-        self.held.read().find(token).map(|held| held.lock.root)
+    pub(crate) fn locked_node(&self, token: &str) -> Option<NodeId> {
+        self.index.read().find(token).map(|held| held.lock.root)
     }
 
     /// Returns the tokens of the locks on these nodes and below them.
     pub(crate) fn tokens_within(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
-        let held = self.held.read();
-        let locked = nodes.filter(|node| held.has_locks_within(*node));
-        locked.flat_map(|node| held.tokens_within(node)).collect()
+        let index = self.index.read();
+        let locked = nodes.filter(|node| index.has_locks_within(*node));
+        locked.flat_map(|node| index.tokens_within(node)).collect()
     }
 
-    /// Returns the tokens of locks that have expired since the last call: their records can go.
+    /// Returns the tokens of locks that have expired since the last call, so that their records can be
+    /// deleted.
     pub(crate) fn take_expired(&self) -> Vec<String> {
-        self.held.write().take_expired()
+        self.index.write().take_expired()
     }
 
     /// Applies the changes of a commit.
@@ -127,29 +130,29 @@ impl LockTable {
         if changes.is_empty() {
             return;
         }
-        let LockChanges { taken, ended } = changes;
-        let mut held = self.held.write();
-        ended.iter().for_each(|token| held.remove(token));
-        for PlacedLock { held: lock, above } in taken {
-            held.remove(&lock.lock.token);
-            held.insert(lock, &above);
+        let LockChanges { acquired, released } = changes;
+        let mut index = self.index.write();
+        released.iter().for_each(|token| index.remove(token));
+        for LockWithAncestors { held: lock, ancestors } in acquired {
+            index.remove(&lock.lock.token);
+            index.insert(lock, &ancestors);
         }
-        self.note_use(&held);
+        self.update_flag(&index);
     }
 
-    /// Returns those of `nodes` that are locked or have locks below them.
+    /// Returns the `nodes` that are locked or have locks below them.
     pub(crate) fn locked_among(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-        let held = self.held.read();
-        nodes.filter(|node| held.has_locks_within(*node)).collect()
+        let index = self.index.read();
+        nodes.filter(|node| index.has_locks_within(*node)).collect()
     }
 
-    /// Updates the places of locks after a node got another name. `above` are the folders above it now.
-    pub(crate) fn follow(&self, node: NodeId, above: &[NodeId]) {
-        self.held.write().follow(node, above);
+    /// Updates the index after a node got a new name. `ancestors` lists its new ancestors.
+    pub(crate) fn reparent(&self, node: NodeId, ancestors: &[NodeId]) {
+        self.index.write().reparent(node, ancestors);
     }
 
-    fn note_use(&self, held: &LockIndex) {
-        self.is_used.store(held.len() > 0, Ordering::Release);
+    fn update_flag(&self, index: &LockIndex) {
+        self.has_locks.store(index.len() > 0, Ordering::Release);
     }
 }
 
@@ -159,7 +162,7 @@ mod tests {
     use larder_core::Timestamp;
 
     #[test]
-    fn a_renewed_lock_outlives_a_reader_that_found_it_expired() {
+    fn renewal_wins_a_race_with_expiry() {
         let second = Duration::from_secs(1);
         let lock = Lock {
             token: "token".into(),
@@ -170,18 +173,19 @@ mod tests {
             user: "ann".into(),
             expires: Timestamp(0),
             timeout_s: 1,
-            spares_user: false,
+            exempts_holder: false,
         };
-        let until = |deadline| PlacedLock {
-            held: HeldLock { lock: lock.clone(), deadline, boot: None, unconfirmed_in: None },
-            above: Vec::new(),
+        let lock_until = |deadline| LockWithAncestors {
+            held: HeldLock { lock: lock.clone(), deadline, boot_id: None, unconfirmed_boot_id: None },
+            ancestors: Vec::new(),
         };
         let table = LockTable::default();
-        table.load(vec![until(second)]);
+        table.load(vec![lock_until(second)]);
         table.check_held("token").expect("it can be renewed");
-        // Another request reads the locks before the commit has changed them.
+        // Simulate another request that reads the locks, and so expires this one, before the commit applies
+        // the renewal.
         assert!(table.read(second).find("token").is_none());
-        table.apply(LockChanges { taken: vec![until(2 * second)], ended: Vec::new() });
+        table.apply(LockChanges { acquired: vec![lock_until(2 * second)], released: Vec::new() });
         assert!(table.read(second).find("token").is_some() && !table.is_empty());
         assert_eq!(table.take_expired(), Vec::<String>::new(), "its record must stay");
     }

@@ -1,113 +1,118 @@
-//! Admission control for changes: a change needs space in the memtable, and the disk must have space for the
-//! checkpoint that empties it.
+//! Admission control for writes. A write needs room in the memtable, and the disk needs room for the
+//! checkpoint that flushes the memtable.
 //!
-//! A checkpoint that might not fit is not started. If no checkpoint could empty the memtables, every write
-//! would stop, garbage collection included. So changes are refused before that point.
+//! A checkpoint that might not fit is never started. If no checkpoint could flush the memtables, all writes
+//! would stall, including those of garbage collection, so writes are rejected before that point.
 
 use super::engine::Engine;
-use super::tables::{Memtable, Memtables};
+use super::memtable::{Memtable, Memtables};
 use crate::catalog::CatalogChange;
 use crate::kv::WriteBatch;
 use larder_core::{Error, ErrorKind, Result};
 
-/// The space that a checkpoint needs besides its entries: for filters, the positions of blocks, and the list
-/// of tables. Each entry takes less space than in the memtable.
-const INDEX_SPARE_BYTES: u64 = 1 << 20;
+/// The space that a checkpoint needs beyond its entries, for filters, block offsets and the table list. The
+/// entries themselves take less space on disk than in the memtable.
+const CHECKPOINT_OVERHEAD_BYTES: u64 = 1 << 20;
 
 impl Engine {
-    /// Waits while the memtables take as much as two full ones.
+    /// Blocks while the memtables together are at least twice the memtable size limit.
     pub(crate) fn wait_for_memtable(&self) -> Result<()> {
-        let full = |tables: &Memtables| {
+        let is_full = |tables: &Memtables| {
             let bytes: usize = tables.all().map(|table| table.replay_bytes()).sum();
             bytes >= 2 * self.settings.memtable_bytes
         };
-        let mut waited_for = None;
+        let mut attempts_before_waiting = None;
         loop {
-            // Read before the tables, so that a checkpoint that ends in between is not missed.
-            let tried = self.work.lock().tried;
-            if !full(&self.tables.read()) {
+            // Read the attempt count before checking the memtables, so that a checkpoint that finishes in
+            // between is not missed.
+            let attempts = self.checkpointer.lock().attempts;
+            if !is_full(&self.tables.read()) {
                 return Ok(());
             }
-            let mut work = self.work.lock();
-            if let (true, Some(error)) = (waited_for.is_some_and(|tried| tried < work.tried), &work.failed) {
+            let mut checkpointer = self.checkpointer.lock();
+            if let (true, Some(error)) = (
+                attempts_before_waiting.is_some_and(|attempts| attempts < checkpointer.attempts),
+                &checkpointer.last_error,
+            ) {
                 return Err(Error::new(error.kind(), format!("no space for changes: {error}")));
             }
-            if work.closing {
+            if checkpointer.closing {
                 return Err(Error::unavailable("the store is closing"));
             }
-            waited_for.get_or_insert(tried);
-            work.wanted = true;
-            self.work_changed.notify_all();
-            while work.tried == tried && !work.closing {
-                self.work_changed.wait(&mut work);
+            attempts_before_waiting.get_or_insert(attempts);
+            checkpointer.checkpoint_requested = true;
+            self.checkpointer_changed.notify_all();
+            while checkpointer.attempts == attempts && !checkpointer.closing {
+                self.checkpointer_changed.wait(&mut checkpointer);
             }
         }
     }
 
-    /// Like [`Engine::wait_for_memtable`], for a change of the catalog. The change must leave enough space
-    /// for a checkpoint, and enough of the reserve for garbage collection.
+    /// Like [`Engine::wait_for_memtable`], but for a catalog write, which must also leave enough space for a
+    /// checkpoint and for garbage collection.
     ///
-    /// A change that frees more than it takes may use the space for garbage collection: it removes at least
-    /// half of the keys that it edits (the purge of one version removes a key and updates the totals), or it
-    /// only removes names, so that their content can be collected.
+    /// A write that frees more than it takes may use the space reserved for garbage collection. A write
+    /// qualifies if it deletes at least half of the keys it edits (purging one version deletes one key and
+    /// updates the totals), or if it only removes names, which makes their content collectable.
     ///
     /// # Errors
-    /// `NoSpace` if too little space is left, and errors of [`Engine::wait_for_memtable`].
+    /// `NoSpace` if too little space is left; any error from [`Engine::wait_for_memtable`].
     pub(crate) fn admit(&self, batch: &WriteBatch) -> Result<()> {
         self.wait_for_memtable()?;
         let removed = batch.edits.iter().filter(|(_, value)| value.is_none()).count();
         let is_removal = !batch.changes.is_empty()
-            && batch.changes.iter().all(|change| matches!(change, CatalogChange::Unnamed { .. }));
-        let frees = is_removal || removed * 2 >= batch.edits.len();
-        let kept = if frees { 0 } else { self.reserve.kept_for_collections() };
-        if self.fits_checkpoint(kept)? {
+            && batch.changes.iter().all(|change| matches!(change, CatalogChange::Unlinked { .. }));
+        let frees_space = is_removal || removed * 2 >= batch.edits.len();
+        let reserved = if frees_space { 0 } else { self.reserve.gc_reserve_bytes() };
+        if self.fits_checkpoint(reserved)? {
             return Ok(());
         }
-        let emptied = self.checkpoint();
+        let checkpointed = self.checkpoint();
         // A change that frees space is accepted as long as the log has space for it.
-        if kept == 0 || emptied.is_ok() && self.fits_checkpoint(kept)? {
+        if reserved == 0 || checkpointed.is_ok() && self.fits_checkpoint(reserved)? {
             return Ok(());
         }
-        let why = || {
+        let no_space = || {
             Error::new(
                 ErrorKind::NoSpace,
-                "no space for changes: the rest is reserved for garbage collection",
+                "no space for changes: the remaining space is reserved for garbage collection",
             )
         };
-        Err(emptied.err().unwrap_or_else(why))
+        Err(checkpointed.err().unwrap_or_else(no_space))
     }
 
-    /// Returns true if a checkpoint of both memtables fits on the disk and leaves `kept` bytes. Requests a
-    /// checkpoint early, while it still fits easily.
-    fn fits_checkpoint(&self, kept: u64) -> Result<bool> {
-        let growth: u64 = self.tables.read().all().map(|table| table.bytes() as u64).sum();
+    /// Returns true if a checkpoint of both memtables fits on the disk and leaves `reserved` bytes. Requests
+    /// a checkpoint early, while it still fits easily.
+    fn fits_checkpoint(&self, reserved: u64) -> Result<bool> {
+        let memtable_bytes: u64 = self.tables.read().all().map(|table| table.bytes() as u64).sum();
         let end = self.appender.end();
-        let spare = |room: u64| room.saturating_sub(INDEX_SPARE_BYTES + kept);
-        if growth * 2 < spare(self.reserve.room(end)?) {
+        let spare = |available: u64| available.saturating_sub(CHECKPOINT_OVERHEAD_BYTES + reserved);
+        if memtable_bytes * 2 < spare(self.reserve.usable_bytes(end)?) {
             return Ok(true);
         }
-        self.reserve.measure_again();
-        let spare = spare(self.reserve.room(end)?);
-        if growth > 0 && (spare / 2..spare).contains(&growth) {
-            self.work.lock().wanted = true;
-            self.work_changed.notify_all();
+        self.reserve.invalidate_measurement();
+        let spare = spare(self.reserve.usable_bytes(end)?);
+        if memtable_bytes > 0 && (spare / 2..spare).contains(&memtable_bytes) {
+            self.checkpointer.lock().checkpoint_requested = true;
+            self.checkpointer_changed.notify_all();
         }
-        Ok(growth < spare)
+        Ok(memtable_bytes < spare)
     }
 
-    /// Checks that `frozen` can be written to the index. Releases the reserve if that helps.
+    /// Checks that the disk has space to write `frozen` to the index. Releases the reserved disk space if
+    /// that is necessary and sufficient.
     ///
     /// # Errors
-    /// `NoSpace` if it does not fit, and errors of statvfs(2).
+    /// `NoSpace` if it does not fit; any error from statvfs(2).
     pub(crate) fn check_checkpoint_space(&self, frozen: &Memtable) -> Result<()> {
-        let needed = frozen.bytes() as u64 + INDEX_SPARE_BYTES;
+        let needed = frozen.bytes() as u64 + CHECKPOINT_OVERHEAD_BYTES;
         let (free, _) = self.disk.free_bytes()?;
-        let spare = self.reserve.file_bytes();
+        let reserve_bytes = self.reserve.file_bytes();
         if free >= needed {
             return Ok(());
         }
         // If the reserve is not enough, releasing it would only let the next changes use it up.
-        if free + spare >= needed && self.reserve.release() {
+        if free + reserve_bytes >= needed && self.reserve.release() {
             return Ok(());
         }
         Err(Error::new(

@@ -1,15 +1,15 @@
-//! Checkpoints move the memtable into the index, so that a start has little to replay.
+//! Checkpoints flush the memtable to the index, so that startup has little log to replay.
 //!
-//! The index is written first, and then the superblock. The index records how far it is complete, so a crash
-//! in between loses nothing.
+//! The index is written first, then the superblock. The index records the log position it reflects, so a
+//! crash between the two loses nothing.
 
 use super::engine::Engine;
 use super::format::superblock::{self, IndexState, Superblock};
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use std::sync::Arc;
 
-/// The length of the log, in bytes, from which the cache of a project has a reserve.
-const RESERVE_FROM_BYTES: u64 = 4 << 20;
+/// A project's cache keeps a disk space reserve only once its log has at least this many bytes.
+const RESERVE_THRESHOLD_BYTES: u64 = 4 << 20;
 
 impl Engine {
     /// Moves all committed changes into the index.
@@ -20,53 +20,55 @@ impl Engine {
     pub(crate) fn checkpoint(&self) -> Result<()> {
         let mut superblock = self.superblock.lock();
         {
-            let mut work = self.work.lock();
-            // This does not replace a rebuild, which the checkpointer still has to see.
-            work.wanted &= work.rebuild;
+            let mut checkpointer = self.checkpointer.lock();
+            // A checkpoint does not satisfy a pending rebuild request, so leave that for the checkpointer
+            // thread.
+            checkpointer.checkpoint_requested &= checkpointer.rebuild_requested;
         }
         let outcome = self.checkpoint_with(&mut superblock);
-        let mut work = self.work.lock();
-        work.tried += 1;
-        work.checkpoint = superblock.checkpoint;
-        work.failed = outcome.as_ref().err().map(|error| Error::new(error.kind(), error.to_string()));
-        self.work_changed.notify_all();
+        let mut checkpointer = self.checkpointer.lock();
+        checkpointer.attempts += 1;
+        checkpointer.checkpoint = superblock.checkpoint;
+        checkpointer.last_error =
+            outcome.as_ref().err().map(|error| Error::new(error.kind(), error.to_string()));
+        self.checkpointer_changed.notify_all();
         outcome
     }
 
-    /// Requests a checkpoint if enough time has passed since the last request from here and there are changes
-    /// to move.
+    /// Requests a checkpoint if there are changes to flush and enough time has passed since this method last
+    /// requested one.
     pub(crate) fn checkpoint_if_due(&self, now: Timestamp) {
-        let idle = self.tables.read().active.is_empty();
-        let mut work = self.work.lock();
-        // If the clock was set back, the time counts from now on.
-        let asked = work.asked.map_or(now, |asked| asked.min(now));
-        work.asked = Some(asked);
-        if now.0.saturating_sub(asked.0) < self.settings.checkpoint_ns || idle {
+        let is_idle = self.tables.read().active.is_empty();
+        let mut checkpointer = self.checkpointer.lock();
+        // If the clock was set back, restart the interval from now.
+        let requested_at = checkpointer.last_timed_request.map_or(now, |requested_at| requested_at.min(now));
+        checkpointer.last_timed_request = Some(requested_at);
+        if now.0.saturating_sub(requested_at.0) < self.settings.checkpoint_interval_ns || is_idle {
             return;
         }
-        work.asked = Some(now);
-        work.wanted = true;
-        self.work_changed.notify_all();
+        checkpointer.last_timed_request = Some(now);
+        checkpointer.checkpoint_requested = true;
+        self.checkpointer_changed.notify_all();
     }
 
     /// Runs requested checkpoints and rebuilds until the store is closed.
     pub(crate) fn checkpoint_loop(&self) {
         loop {
-            let mut work = self.work.lock();
-            while !work.wanted && !work.closing {
-                self.work_changed.wait(&mut work);
+            let mut checkpointer = self.checkpointer.lock();
+            while !checkpointer.checkpoint_requested && !checkpointer.closing {
+                self.checkpointer_changed.wait(&mut checkpointer);
             }
-            if work.closing {
+            if checkpointer.closing {
                 return;
             }
-            work.wanted = false;
-            let rebuild = work.rebuild;
-            drop(work);
-            let outcome = if rebuild { self.rebuild_if_free() } else { self.checkpoint() };
+            checkpointer.checkpoint_requested = false;
+            let rebuild = checkpointer.rebuild_requested;
+            drop(checkpointer);
+            let outcome = if rebuild { self.try_rebuild() } else { self.checkpoint() };
             if let Err(error) = outcome {
-                tracing::warn!(%error, "checkpoint failed; the next change starts another");
+                tracing::warn!(%error, "checkpoint failed; retrying after the next change");
             } else if let Err(error) = self.merge_index() {
-                tracing::warn!(%error, "index not merged");
+                tracing::warn!(%error, "merging the index failed");
             }
         }
     }
@@ -87,10 +89,10 @@ impl Engine {
             self.tables.write().frozen = None;
             return Ok(());
         }
-        // The index creates files, too.
+        // Writing the index also creates files, so make sure that the directory is still ours.
         self.appender.check_in_place()?;
         self.check_checkpoint_space(&frozen)?;
-        // The index must never be ahead of the log, because after a power cut the log decides.
+        // The index must never be ahead of the durable log, which is the source of truth after a power loss.
         self.appender.wait_durable(end)?;
         self.segments.add_to_list(end.segment());
         let is_complete = !self.must_rebuild();
@@ -107,76 +109,79 @@ impl Engine {
         *superblock = next;
         self.tables.write().frozen = None;
         if self.needs_reserve() {
-            self.reserve.renew();
+            self.reserve.replenish();
         }
         Ok(())
     }
 
-    /// Returns false for the cache of a server's project with next to nothing in it: a device may have many.
+    /// Returns true if the store should keep a disk space reserve. A nearly empty project cache does not,
+    /// because a device may have many such caches.
     fn needs_reserve(&self) -> bool {
-        !self.settings.is_cache || self.log_bytes().map_or(true, |bytes| bytes >= RESERVE_FROM_BYTES)
+        !self.settings.is_cache || self.log_bytes().map_or(true, |bytes| bytes >= RESERVE_THRESHOLD_BYTES)
     }
 
-    /// Merges tables of the index. Changes continue meanwhile.
+    /// Merges tables of the index. Writes can continue during the merge.
     ///
     /// # Errors
-    /// `Unavailable` if the log was deleted or moved, and the errors of
+    /// `Unavailable` if the log was deleted or moved; any error from
     /// [`Index::merge`](super::index::Index::merge).
     fn merge_index(&self) -> Result<()> {
         self.appender.check_in_place()?;
-        let goes_on = || {
-            let work = self.work.lock();
-            !work.wanted && !work.closing
+        let should_continue = || {
+            let checkpointer = self.checkpointer.lock();
+            !checkpointer.checkpoint_requested && !checkpointer.closing
         };
         let index = self.index()?;
-        let merged = index.merge(goes_on);
-        // A rebuild may have replaced it meanwhile.
+        let merged = index.merge(should_continue);
+        // Report the error only if this is still the current index. A rebuild may have replaced it during the
+        // merge.
         if let (Err(error), true) = (&merged, Arc::ptr_eq(&index, &self.index()?)) {
-            self.index_failed(error);
+            self.report_index_error(error);
         }
         merged
     }
 
-    /// Replaces the superblock. If the log was deleted or moved, creates none: a later start in that folder
-    /// would miss the log, and refuse to open the store.
+    /// Replaces the superblock. Fails if the log was deleted or moved, because a superblock without a log
+    /// would make a later startup in that directory refuse to open the store.
     ///
     /// # Errors
-    /// `Unavailable` if the log was deleted or moved; `NoSpace` and other errors of the disk.
+    /// `Unavailable` if the log was deleted or moved; `NoSpace` and other disk errors.
     pub(crate) fn replace_superblock(&self, superblock: &Superblock) -> Result<()> {
         self.appender.check_in_place()?;
-        self.disk.replace(superblock::NAME, &superblock.encode())
+        self.disk.replace(superblock::FILE_NAME, &superblock.encode())
     }
 
     /// Returns true if the next start has to rebuild the index, because it failed or lacks the content of
     /// damaged records.
     fn must_rebuild(&self) -> bool {
-        let work = self.work.lock();
-        work.index_lost || work.incomplete.is_some()
+        let checkpointer = self.checkpointer.lock();
+        checkpointer.index_lost || checkpointer.log_gaps.is_some()
     }
 
-    /// Marks the index as unusable for the next start. Until then it serves reads as long as that works.
+    /// Marks the index for a rebuild at the next startup. Until then, it keeps serving reads as far as it
+    /// can.
     fn mark_index_lost(&self, superblock: &mut Superblock, error: &Error) {
-        self.index_failed(error);
+        self.report_index_error(error);
         superblock.index = IndexState::Lost;
         if let Err(error) = self.replace_superblock(superblock) {
             tracing::error!(%error, "cannot record the loss of the index in the superblock");
         }
     }
 
-    /// Makes a last checkpoint, closes the index and marks the store as closed properly. If the index failed,
-    /// marks it for a rebuild instead.
+    /// Takes a final checkpoint, closes the index and marks the store as cleanly closed. If the index has
+    /// failed, marks it for a rebuild instead.
     ///
     /// # Errors
-    /// Returns errors of [`Engine::checkpoint`]; the next start then replays the log.
+    /// Any error from [`Engine::checkpoint`]. The next startup then replays the log.
     pub(crate) fn close(&self) -> Result<()> {
-        if self.work.lock().index_lost {
+        if self.checkpointer.lock().index_lost {
             return self.close_without_index();
         }
         self.checkpoint()?;
         let mut superblock = self.superblock.lock();
         let end = self.appender.end();
         drop(self.index.write().take());
-        superblock.clean = superblock.checkpoint == end;
+        superblock.closed_cleanly = superblock.checkpoint == end;
         self.replace_superblock(&superblock)
     }
 
@@ -194,36 +199,36 @@ impl Engine {
 mod tests {
     use super::*;
     use crate::log::format::position::LogPosition;
-    use crate::log::{Disk, LogParts, LogSettings, recover};
+    use crate::log::{Disk, LogDeps, LogSettings, recover};
     use std::path::Path;
 
     /// Opens a store without a checkpointer.
     fn engine(folder: &Path) -> Engine {
-        let parts =
-            LogParts { boot_id: "test".to_owned(), random: |bytes| bytes.fill(7), key: None, trace: None };
+        let deps =
+            LogDeps { boot_id: "test".to_owned(), random: |bytes| bytes.fill(7), key: None, trace: None };
         let disk = Disk::new(folder.to_owned(), None);
         let settings = LogSettings { reserve_bytes: 1 << 20, ..LogSettings::default() };
-        recover::recover(disk, settings, &parts, None).expect("the store opens")
+        recover::recover(disk, settings, &deps, None).expect("the store opens")
     }
 
     #[test]
-    fn a_checkpoint_does_not_replace_a_requested_rebuild() {
+    fn checkpoint_keeps_a_pending_rebuild_request() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        // A checkpointer would see the request before the checkpoint.
+        // Run without a checkpointer, which would handle the request before the checkpoint.
         let engine = engine(folder.path());
-        engine.index_failed(&Error::corrupt("damaged"));
+        engine.report_index_error(&Error::corrupt("damaged"));
         engine.checkpoint().expect("the index can still be written");
-        let work = engine.work.lock();
-        assert!(work.wanted && work.rebuild);
+        let checkpointer = engine.checkpointer.lock();
+        assert!(checkpointer.checkpoint_requested && checkpointer.rebuild_requested);
     }
 
     #[test]
-    fn a_write_that_a_checkpoint_has_passed_requests_no_other() {
+    fn write_covered_by_a_checkpoint_does_not_request_another() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let engine = engine(folder.path());
-        engine.work.lock().checkpoint = LogPosition::first_in(1000);
+        engine.checkpointer.lock().checkpoint = LogPosition::first_in(1000);
         let log = engine.appender.lock().expect("the log accepts writes");
-        engine.appended(log, false);
-        assert!(!engine.work.lock().wanted);
+        engine.after_append(log, false);
+        assert!(!engine.checkpointer.lock().checkpoint_requested);
     }
 }

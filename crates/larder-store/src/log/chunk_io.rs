@@ -1,5 +1,5 @@
-//! Reads and writes chunks. No lock is held while a chunk is read, so compaction may move it. A read that
-//! fails therefore looks up the position again.
+//! Reads and writes chunk bodies. Reads hold no lock, so compaction may move a chunk mid-read. A failed read
+//! therefore looks up the location again.
 
 use super::appender::{ChunkRecord, Payload};
 use super::engine::Engine;
@@ -7,16 +7,16 @@ use super::format::position::LogPosition;
 use super::format::record::{HEADER_BYTES, Header, RecordKind};
 use super::reserve::SpaceCheck;
 use super::slot::{self, RecordLocation, Slot};
-use crate::chunks::{Lease, Put};
+use crate::chunks::{Lease, PutOutcome};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, Result};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-/// The most chunks in one write. pwritev(2) takes 1024 parts, and each chunk has two.
-const TOGETHER_MAX: usize = 512;
+/// The maximum number of chunks per write. pwritev(2) accepts 1024 buffers, and each chunk needs two.
+const MAX_CHUNKS_PER_WRITE: usize = 512;
 
-/// A chunk that the store lacks.
+/// A chunk that is about to be appended.
 struct NewChunk<'a> {
     /// Its key in the index.
     key: Vec<u8>,
@@ -25,10 +25,10 @@ struct NewChunk<'a> {
     body: &'a [u8],
     /// `None` if the body is stored as it is.
     payload: Option<Payload>,
-    /// True if the store had a damaged record of it.
-    is_healed: bool,
-    /// True if it is appended even though the index has a record of it.
-    replaces: bool,
+    /// True if the chunk replaces a quarantined record.
+    was_quarantined: bool,
+    /// True to append the chunk even if the index already has it.
+    overwrite: bool,
 }
 
 impl NewChunk<'_> {
@@ -43,19 +43,18 @@ impl Engine {
     ///
     /// # Errors
     /// `NotFound` if the store does not have it, `Corrupt` if it is damaged, and errors of the disk.
-    pub(crate) fn chunk(&self, id: &ChunkId) -> Result<Bytes> {
-        let mut location = self.located(id)?;
+    pub(crate) fn get_chunk(&self, id: &ChunkId) -> Result<Bytes> {
+        let mut location = self.require_location(id)?;
         loop {
-            match self.reread(id, location).map_or_else(|| self.read_chunk(id, location), Ok) {
+            match self.read_verified_cached(id, location).map_or_else(|| self.read_chunk(id, location), Ok) {
                 Ok(body) => return Ok(body),
-                Err(error) => match self.located(id)? {
+                Err(error) => match self.require_location(id)? {
                     // Compaction moved the record after its position was looked up.
                     moved if moved != location => location = moved,
                     // If the segment is missing, the chunk is damaged, not absent.
                     _ if error.kind() == ErrorKind::NotFound => {
-                        return Err(
-                            Error::corrupt(format!("segment of chunk {id} is missing")).with_source(error)
-                        );
+                        return Err(Error::corrupt(format!("the segment containing chunk {id} is missing"))
+                            .with_source(error));
                     }
                     _ => return Err(error),
                 },
@@ -68,7 +67,7 @@ impl Engine {
     ///
     /// # Errors
     /// `NotFound` if the store does not have it, and errors of the index.
-    pub(crate) fn located(&self, id: &ChunkId) -> Result<RecordLocation> {
+    pub(crate) fn require_location(&self, id: &ChunkId) -> Result<RecordLocation> {
         let location = match self.location(id)? {
             None => self.quarantined_at(id)?,
             found => found,
@@ -80,7 +79,7 @@ impl Engine {
     pub(crate) fn location(&self, id: &ChunkId) -> Result<Option<RecordLocation>> {
         let Some(slot) = self.slot(&slot::chunk_key(id))? else { return Ok(None) };
         let location = Slot::decode(&slot)?.chunk();
-        location.map(Some).ok_or_else(|| Error::corrupt(format!("invalid index entry of chunk {id}")))
+        location.map(Some).ok_or_else(|| Error::corrupt(format!("invalid index entry for chunk {id}")))
     }
 
     /// Reads the body of chunk `id` at `location` and verifies it against the id.
@@ -94,7 +93,7 @@ impl Engine {
             .segments
             .payload(position, stored_len, |stored| self.codec.decode_chunk(id, flags, raw_len, stored))?;
         if flags == 0 {
-            self.verified.insert(position);
+            self.verified_records.insert(position);
         }
         Ok(body.into())
     }
@@ -103,22 +102,23 @@ impl Engine {
     /// page cache.
     pub(crate) fn cached_chunk(&self, id: &ChunkId) -> Option<Bytes> {
         let location = self.location(id).ok().flatten()?;
-        if self.verified.contains(location.position) {
-            return self.reread(id, location);
+        if self.verified_records.contains(location.position) {
+            return self.read_verified_cached(id, location);
         }
         let body = self.cached_record(location)?.slice(HEADER_BYTES..);
-        let right = ChunkId::from_body(&body) == *id;
-        right.then(|| self.verified.insert(location.position)).map(|()| body)
+        let is_valid = ChunkId::from_body(&body) == *id;
+        is_valid.then(|| self.verified_records.insert(location.position)).map(|()| body)
     }
 
     /// Like [`Engine::cached_chunk`], but verifies only the CRC32C of the record. Returns `None` if the
     /// record at `location` was not verified against the id before.
-    fn reread(&self, id: &ChunkId, location: RecordLocation) -> Option<Bytes> {
-        let record = self.verified.contains(location.position).then(|| self.cached_record(location))??;
+    fn read_verified_cached(&self, id: &ChunkId, location: RecordLocation) -> Option<Bytes> {
+        let record =
+            self.verified_records.contains(location.position).then(|| self.cached_record(location))??;
         let (header, payload) = record.split_first_chunk()?;
         let header = self.segments.format().decode(header, location.position)?;
-        let right = header.id == *id && header.payload_crc == crc32c::crc32c(payload);
-        right.then(|| record.slice(HEADER_BYTES..))
+        let is_valid = header.id == *id && header.payload_crc == crc32c::crc32c(payload);
+        is_valid.then(|| record.slice(HEADER_BYTES..))
     }
 
     /// Returns the record of a chunk if it is stored uncompressed and unencrypted and is in the page cache.
@@ -149,48 +149,49 @@ impl Engine {
     /// # Errors
     /// `Invalid` if the body is too long for a record, `NoSpace` and other errors of the disk. After an error
     /// nothing has changed.
-    pub(crate) fn put_chunk(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
-        let Some(chunk) = self.new_chunk(lease, id, body)? else { return Ok(Put::Known) };
+    pub(crate) fn put_chunk(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
+        let Some(chunk) = self.prepare_chunk(lease, id, body)? else { return Ok(PutOutcome::Duplicate) };
         match self.append_chunks(vec![chunk])? {
-            0 => Ok(Put::Known),
-            stored_bytes => Ok(Put::New { stored_bytes }),
+            0 => Ok(PutOutcome::Duplicate),
+            stored_bytes => Ok(PutOutcome::New { stored_bytes }),
         }
     }
 
-    /// Stores chunks, up to [`TOGETHER_MAX`] of them with one write.
+    /// Stores chunks, using one write for up to [`MAX_CHUNKS_PER_WRITE`] chunks.
     ///
     /// # Errors
     /// Same as [`Engine::put_chunk`], but some chunks may have been stored.
     pub(crate) fn put_chunks(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
-        for part in chunks.chunks(TOGETHER_MAX) {
-            let new = part.iter().filter_map(|(id, body)| self.new_chunk(lease, id, body).transpose());
-            self.append_chunks(new.collect::<Result<_>>()?)?;
+        for part in chunks.chunks(MAX_CHUNKS_PER_WRITE) {
+            let new_chunks =
+                part.iter().filter_map(|(id, body)| self.prepare_chunk(lease, id, body).transpose());
+            self.append_chunks(new_chunks.collect::<Result<_>>()?)?;
         }
         Ok(())
     }
 
-    /// Stores `body` as chunk `id`, in place of a record that may be damaged. That becomes garbage.
+    /// Stores `body` as chunk `id`, replacing a possibly damaged record, which becomes garbage.
     ///
     /// # Errors
     /// Same as [`Engine::put_chunk`].
     pub(crate) fn replace_chunk(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
-        lease.hold(id);
-        let chunk = NewChunk { replaces: true, ..self.encoded_chunk(slot::chunk_key(id), id, body)? };
+        lease.protect(id);
+        let chunk = NewChunk { overwrite: true, ..self.encode_chunk(slot::chunk_key(id), id, body)? };
         self.append_chunks(vec![chunk]).map(drop)
     }
 
     /// Prepares a chunk for [`Engine::append_chunks`]. Returns `None` if the store has it.
-    fn new_chunk<'a>(&self, lease: &Lease, id: &ChunkId, body: &'a [u8]) -> Result<Option<NewChunk<'a>>> {
-        lease.hold(id);
+    fn prepare_chunk<'a>(&self, lease: &Lease, id: &ChunkId, body: &'a [u8]) -> Result<Option<NewChunk<'a>>> {
+        lease.protect(id);
         let key = slot::chunk_key(id);
         if self.slot(&key)?.is_some() {
             return Ok(None);
         }
-        self.encoded_chunk(key, id, body).map(Some)
+        self.encode_chunk(key, id, body).map(Some)
     }
 
-    fn encoded_chunk<'a>(&self, key: Vec<u8>, id: &ChunkId, body: &'a [u8]) -> Result<NewChunk<'a>> {
-        let is_healed = self.quarantined_at(id)?.is_some();
+    fn encode_chunk<'a>(&self, key: Vec<u8>, id: &ChunkId, body: &'a [u8]) -> Result<NewChunk<'a>> {
+        let was_quarantined = self.quarantined_at(id)?.is_some();
         self.wait_for_memtable()?;
         let payload = self.codec.encode_chunk(body);
         let (flags, stored) = payload.as_ref().map_or((0, body), |p| (p.flags, p.bytes.as_slice()));
@@ -203,43 +204,45 @@ impl Engine {
             id: *id,
             payload_crc: crc32c::crc32c(stored),
         };
-        Ok(NewChunk { key, header, body, payload, is_healed, replaces: false })
+        Ok(NewChunk { key, header, body, payload, was_quarantined, overwrite: false })
     }
 
-    /// Appends chunks with one write. Returns the number of bytes; 0 if other writers have stored all of them
-    /// meanwhile.
+    /// Appends chunks in one write. Returns the number of bytes written, which is 0 if other writers have
+    /// stored them all in the meantime.
     fn append_chunks(&self, mut chunks: Vec<NewChunk<'_>>) -> Result<u64> {
         let mut log = self.appender.lock()?;
         // Two concurrent writers may both have found a chunk missing. Under this lock the second one sees the
         // record of the first.
         let tables = self.tables.read();
-        chunks.retain(|chunk| chunk.replaces || tables.find(&chunk.key).flatten().is_none());
+        chunks.retain(|chunk| chunk.overwrite || tables.find(&chunk.key).flatten().is_none());
         drop(tables);
         if chunks.is_empty() {
             return Ok(0);
         }
         match self.reserve.check(chunks.iter().map(|chunk| u64::from(chunk.header.stored_len)).sum()) {
             Ok(SpaceCheck::Estimated) => {}
-            Ok(SpaceCheck::Measured) => self.leases.shortage().relieved(),
+            Ok(SpaceCheck::Measured) => self.leases.shortage().report_space_available(),
             Err(error) => {
-                self.leases.shortage().refused();
+                self.leases.shortage().report_full();
                 return Err(error);
             }
         }
         let records: Vec<ChunkRecord<'_>> = chunks.iter().map(NewChunk::record).collect();
-        let headers = match log.chunks(&records) {
+        let headers = match log.append_chunks(&records) {
             Err(error) if error.kind() == ErrorKind::NoSpace => {
-                self.leases.shortage().refused();
-                return Err(self.reserve.refused(error));
+                self.leases.shortage().report_full();
+                return Err(self.reserve.on_disk_full(error));
             }
             appended => appended?,
         };
-        // The caller has just hashed the bodies.
+        // The caller has just hashed the bodies, so records that store them unchanged count as verified.
         let plain = headers.iter().filter(|header| header.flags == 0);
-        plain.for_each(|header| self.verified.insert(header.position));
+        plain.for_each(|header| self.verified_records.insert(header.position));
         let slots = chunks.into_iter().zip(&headers).flat_map(|(chunk, header)| {
-            let healed = chunk.is_healed.then(|| (slot::quarantine_key(&header.id), None));
-            [(chunk.key, Some(RecordLocation::from_header(header).chunk_slot()))].into_iter().chain(healed)
+            let unquarantine = chunk.was_quarantined.then(|| (slot::quarantine_key(&header.id), None));
+            [(chunk.key, Some(RecordLocation::from_header(header).chunk_slot()))]
+                .into_iter()
+                .chain(unquarantine)
         });
         self.apply_slots(log, slots);
         Ok(headers.iter().map(|header| u64::from(header.record_bytes())).sum())
@@ -247,13 +250,13 @@ impl Engine {
 
     /// Returns the last location of chunk `id` if it is quarantined.
     pub(crate) fn quarantined_at(&self, id: &ChunkId) -> Result<Option<RecordLocation>> {
-        if !self.quarantined.load(Ordering::Acquire) {
+        if !self.has_quarantined.load(Ordering::Acquire) {
             return Ok(None);
         }
-        let Some(place) = self.value(&slot::quarantine_key(id))? else { return Ok(None) };
-        let location = Slot::decode(&place)?.chunk();
+        let Some(slot_bytes) = self.value(&slot::quarantine_key(id))? else { return Ok(None) };
+        let location = Slot::decode(&slot_bytes)?.chunk();
         location
             .map(Some)
-            .ok_or_else(|| Error::corrupt(format!("invalid index entry of quarantined chunk {id}")))
+            .ok_or_else(|| Error::corrupt(format!("invalid index entry for quarantined chunk {id}")))
     }
 }

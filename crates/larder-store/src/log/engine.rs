@@ -1,28 +1,30 @@
-//! The state of an open store, and reads and writes of its key space. A change goes to the log first, and
-//! then into the memtable. `checkpoint` moves it into the index later. `bodies` reads and writes chunks.
+//! The state of an open store, and reads and writes of its key space. A write goes to the log first and then
+//! to the memtable, and `checkpoint` later flushes it to the index. Chunks are handled in `chunk_io`.
 //!
-//! The index must never contain anything that is not in the log, because it can be deleted at any time.
+//! The index must never contain anything that is not in the log, because the index may be deleted at any
+//! time.
 
 use super::appender::{Appender, LogEndGuard, Payload};
 use super::codec::Codec;
 use super::disk::Disk;
 use super::feed_index::FeedIndex;
-use super::format::edits::{self, Encoded};
+use super::format::edits::{self, EncodedPayload};
 use super::format::position::LogPosition;
 use super::format::record::{FORMAT_2, Header, meta_version};
 use super::format::superblock::{Superblock, Version};
 use super::index::Index;
+use super::memtable::Memtables;
 use super::reserve::Reserve;
 use super::segments::Segments;
 use super::settings::LogSettings;
 use super::slot::{self, RecordLocation, Slot};
-use super::tables::Memtables;
 use super::verified_records::VerifiedRecords;
-use crate::catalog::{PAGE, paged};
+use crate::catalog::{PAGE_SIZE, paginate};
 use crate::chunks::Leases;
-use crate::kv::{KeyValue, WriteBatch};
+use crate::kv::{KeyValue, PairVisitor, WriteBatch};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
 use parking_lot::{Condvar, Mutex, RwLock};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -30,15 +32,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// An open store.
 ///
-/// Lock order: `maintenance`, `superblock`, the lock of [`Appender`], `tables`, `index`, `work`. A change of
-/// the [`Index`] locks it after all of these.
+/// Lock order: `maintenance`, `superblock`, the [`Appender`] lock, `tables`, `index`, `checkpointer`. The
+/// internal lock that the [`Index`] takes for writes comes last.
 pub(crate) struct Engine {
     pub settings: LogSettings,
     pub disk: Arc<Disk>,
     pub segments: Arc<Segments>,
     pub appender: Appender,
     pub codec: Codec,
-    pub verified: VerifiedRecords,
+    pub verified_records: VerifiedRecords,
     pub tables: RwLock<Memtables>,
     pub index: RwLock<Option<Arc<Index>>>,
     pub superblock: Mutex<Superblock>,
@@ -47,16 +49,16 @@ pub(crate) struct Engine {
     /// The positions of each project's changes in the log.
     pub feeds: FeedIndex,
     pub leases: Leases,
-    /// True if a chunk is quarantined, or was since the store was opened.
-    pub quarantined: AtomicBool,
+    /// True if any chunk is quarantined or has been since the store was opened.
+    pub has_quarantined: AtomicBool,
     pub reserve: Reserve,
-    pub work: Mutex<CheckpointerState>,
-    pub work_changed: Condvar,
+    pub checkpointer: Mutex<CheckpointerState>,
+    pub checkpointer_changed: Condvar,
     /// Held by garbage collection, eviction, scrub and rebuild, which exclude one another.
     pub maintenance: Mutex<()>,
-    /// Damaged segments that are not compacted again before the next scrub: everything readable was already
-    /// moved out of them.
-    pub kept: Mutex<BTreeSet<u32>>,
+    /// Damaged segments that compaction skips until the next scrub, because everything readable has already
+    /// been moved out of them.
+    pub skipped_segments: Mutex<BTreeSet<u32>>,
     /// True if the index was rebuilt when the store was opened.
     pub rebuilt: bool,
 }
@@ -65,32 +67,33 @@ pub(crate) struct Engine {
 #[derive(Debug, Default)]
 pub(crate) struct CheckpointerState {
     /// A checkpoint is requested.
-    pub wanted: bool,
+    pub checkpoint_requested: bool,
     /// The index failed, and a rebuild is requested.
-    pub rebuild: bool,
+    pub rebuild_requested: bool,
     /// The index failed and was not rebuilt successfully since.
     pub index_lost: bool,
-    /// The holes of the log that the index was built from. It lacks their content.
-    pub incomplete: Option<String>,
+    /// Describes the gaps in the log that the index was built from. Their content is missing from the index.
+    pub log_gaps: Option<String>,
     /// The store is being closed.
     pub closing: bool,
     /// The time of the last request for a timed checkpoint.
-    pub asked: Option<Timestamp>,
+    pub last_timed_request: Option<Timestamp>,
     /// Number of checkpoints and rebuilds that finished, successful or not.
-    pub tried: u64,
+    pub attempts: u64,
     /// End of the log at the last checkpoint.
     pub checkpoint: LogPosition,
     /// The error of the last checkpoint, if it failed.
-    pub failed: Option<Error>,
+    pub last_error: Option<Error>,
 }
 
 impl Engine {
-    /// Returns the slot of `key`.
+    /// Returns the slot of `key`. A slot is the index entry for a key: either the value itself, or the
+    /// location of a record in the log.
     pub(crate) fn slot(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         if let Some(found) = self.tables.read().find(key) {
             return Ok(found.map(<[u8]>::to_vec));
         }
-        self.index()?.get(key).inspect_err(|error| self.index_failed(error))
+        self.index()?.get(key).inspect_err(|error| self.report_index_error(error))
     }
 
     /// Returns the value of a catalog key.
@@ -103,11 +106,11 @@ impl Engine {
             let found = Slot::decode(&slot)?;
             let location = match found {
                 Slot::Inline(_) => return Ok(Some(slot::into_inline(slot))),
-                Slot::Sealed(_) => return self.codec.value(found),
+                Slot::Encrypted(_) => return self.codec.decode_slot(found),
                 Slot::Pointer(location) => location,
                 Slot::Chunk(_) => return Err(Error::invalid("key belongs to a chunk, not to a value")),
             };
-            match self.long_value(key, location) {
+            match self.read_large_value(key, location) {
                 Ok(value) => return Ok(Some(value)),
                 Err(error) => match self.slot(key)? {
                     None => return Ok(None),
@@ -120,26 +123,28 @@ impl Engine {
     }
 
     /// Returns up to `limit` pairs in key order whose keys start with `prefix` and are greater than `after`.
-    /// Up to 1,024 pairs are read under one lock, so that writers do not wait for a long scan. It may see
-    /// commits that are made in between.
+    /// The lock is released every 1,024 pairs so that a long scan does not block writers, which means that
+    /// the scan may see concurrent commits.
     ///
     /// # Errors
-    /// `Corrupt` if a value is damaged, and errors of the index.
+    /// `Corrupt` if a value is damaged; index errors.
     pub(crate) fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
-        let mut kept = Vec::new();
+        let mut pairs = Vec::new();
         let mut after = after.map(<[u8]>::to_vec);
-        while kept.len() < limit {
-            let wanted = PAGE.min(limit - kept.len());
+        while pairs.len() < limit {
+            let wanted = PAGE_SIZE.min(limit - pairs.len());
             let page = self.scan_slots(prefix, after.as_deref(), wanted)?;
             let is_last = page.len() < wanted;
             after = page.last().map(|(key, _)| key.clone());
             for (key, slot) in page {
                 let found = Slot::decode(&slot)?;
                 match found {
-                    Slot::Inline(_) => kept.push((key, slot::into_inline(slot))),
-                    Slot::Sealed(_) => kept.extend(self.codec.value(found)?.map(|value| (key, value))),
+                    Slot::Inline(_) => pairs.push((key, slot::into_inline(slot))),
+                    Slot::Encrypted(_) => {
+                        pairs.extend(self.codec.decode_slot(found)?.map(|value| (key, value)))
+                    }
                     // If the key was deleted meanwhile, skip it, as a later scan would.
-                    Slot::Pointer(_) => kept.extend(self.value(&key)?.map(|value| (key, value))),
+                    Slot::Pointer(_) => pairs.extend(self.value(&key)?.map(|value| (key, value))),
                     Slot::Chunk(_) => return Err(Error::invalid("keys belong to chunks, not to values")),
                 }
             }
@@ -147,7 +152,42 @@ impl Engine {
                 break;
             }
         }
-        Ok(kept)
+        Ok(pairs)
+    }
+
+    /// Like [`Engine::scan`], but passes the pairs to `visitor`. Inline values are visited without copying.
+    /// After one page, or at the first value that is not inline, this falls back to a scan so that the lock
+    /// is held only briefly.
+    pub(crate) fn visit(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+        visitor: PairVisitor<'_>,
+    ) -> Result<()> {
+        let mut visited = 0;
+        let mut last_key = Vec::new();
+        let mut needs_scan = false;
+        let mut outcome = Ok(());
+        self.visit_slots(prefix, after, limit, |key, slot| match Slot::decode(&slot) {
+            Ok(Slot::Inline(value)) if visited < PAGE_SIZE => {
+                visited += 1;
+                key.as_ref().clone_into(&mut last_key);
+                outcome = visitor(&key, value);
+                outcome.is_ok()
+            }
+            _ => {
+                needs_scan = true;
+                false
+            }
+        })?;
+        if needs_scan {
+            let after = if visited == 0 { after } else { Some(last_key.as_slice()) };
+            for (key, value) in self.scan(prefix, after, limit - visited)? {
+                visitor(&key, &value)?;
+            }
+        }
+        outcome
     }
 
     /// Like [`Engine::scan`], but returns only the keys, and reads no value.
@@ -155,7 +195,7 @@ impl Engine {
         let mut keys: Vec<Vec<u8>> = Vec::new();
         loop {
             let last = keys.last().map(Vec::as_slice).or(after);
-            let wanted = PAGE.min(limit - keys.len());
+            let wanted = PAGE_SIZE.min(limit - keys.len());
             let page = self.scan_slots(prefix, last, wanted)?;
             let is_last = page.len() < wanted;
             keys.extend(page.into_iter().map(|(key, _)| key));
@@ -172,35 +212,49 @@ impl Engine {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<KeyValue>> {
-        let start = after.map_or(Bound::Included(prefix), Bound::Excluded);
         let mut pairs = Vec::new();
-        if limit == 0 {
-            return Ok(pairs);
-        }
-        // Held to the end, so that a scan sees whole commits only and no checkpoint replaces the tables.
-        let tables = self.tables.read();
-        let below = self.index()?;
-        tables
-            .merge(start, below.range(start, prefix), |key, slot| {
-                let inside = key.starts_with(prefix);
-                if inside {
-                    pairs.push((key.into_owned(), slot.into_owned()));
-                }
-                inside && pairs.len() < limit
-            })
-            .inspect_err(|error| self.index_failed(error))?;
+        self.visit_slots(prefix, after, limit, |key, slot| {
+            pairs.push((key.into_owned(), slot.into_owned()));
+            true
+        })?;
         Ok(pairs)
     }
 
-    /// Calls `visit` for each key that starts with `prefix`, in key order, with its undecoded slot. Reads one
-    /// page of entries per lock, so concurrent changes may or may not be seen.
-    pub(crate) fn each_slot(
+    /// Passes up to `limit` keys with their slots to `visitor`, until the visitor returns false.
+    fn visit_slots(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+        mut visitor: impl FnMut(Cow<'_, [u8]>, Cow<'_, [u8]>) -> bool,
+    ) -> Result<()> {
+        if limit == 0 {
+            return Ok(());
+        }
+        let start = after.map_or(Bound::Included(prefix), Bound::Excluded);
+        let mut visited = 0;
+        // Held to the end, so that a scan sees whole commits only and no checkpoint replaces the tables.
+        let tables = self.tables.read();
+        let index = self.index()?;
+        tables
+            .merge(start, index.range(start, prefix), |key, slot| {
+                visited += 1;
+                key.starts_with(prefix) && visitor(key, slot) && visited < limit
+            })
+            .inspect_err(|error| self.report_index_error(error))
+    }
+
+    /// Calls `visit` for each key that starts with `prefix`, in key order, with its undecoded slot. The lock
+    /// is released after each page of entries, so concurrent changes may or may not be seen.
+    pub(crate) fn for_each_slot(
         &self,
         prefix: &[u8],
         mut visit: impl FnMut(Vec<u8>, Vec<u8>) -> Result<()>,
     ) -> Result<()> {
-        paged(|last: Option<&KeyValue>| self.scan_slots(prefix, last.map(|(key, _)| key.as_slice()), PAGE))
-            .try_for_each(|pair| pair.and_then(|(key, slot)| visit(key, slot)))
+        paginate(|last: Option<&KeyValue>| {
+            self.scan_slots(prefix, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
+        })
+        .try_for_each(|pair| pair.and_then(|(key, slot)| visit(key, slot)))
     }
 
     /// Appends `batch` to the log, applies it to the memtable and returns the end position of the log.
@@ -212,15 +266,16 @@ impl Engine {
         self.apply_for(ProjectNumber::HOME, batch)
     }
 
-    /// Does the same as [`Engine::apply`], but the changes go to the feed of `project`.
+    /// Like [`Engine::apply`], but appends the changes to the feed of `project`.
     ///
     /// # Errors
-    /// Returns the errors of [`Engine::apply`].
+    /// Same as [`Engine::apply`].
     pub(crate) fn apply_for(&self, project: ProjectNumber, batch: WriteBatch) -> Result<LogPosition> {
         self.admit(&batch)?;
         let mut payloads = self.payloads_for(project, &batch, true)?;
         match self.raise_format(&payloads) {
-            // The batch may free space.
+            // The format cannot be raised on a full disk. Retry without compression, because this batch may
+            // free space.
             Err(error) if error.kind().is_full() => {
                 payloads = self.payloads_for(project, &batch, false)?;
                 self.raise_format(&payloads)?;
@@ -229,13 +284,15 @@ impl Engine {
         }
         let mut log = self.appender.lock()?;
         let headers = self.append_batch(&mut log, &payloads)?;
-        let changed = &headers[headers.len() - edits::parts_with_changes(&batch)..];
-        self.feeds.add(project, changed.iter().map(|header| header.position));
+        let feed_headers = &headers[headers.len() - edits::parts_with_changes(&batch)..];
+        self.feeds.add(project, feed_headers.iter().map(|header| header.position));
         let mut slots = Vec::with_capacity(batch.edits.len());
         let mut edits = batch.edits.into_iter();
         for (header, payload) in headers.iter().zip(&payloads) {
             let part = edits.by_ref().take(payload.edits);
-            slots.extend(part.map(|(key, value)| (key, value.map(|value| self.codec.slot(header, &value)))));
+            slots.extend(
+                part.map(|(key, value)| (key, value.map(|value| self.codec.encode_slot(header, &value)))),
+            );
         }
         let end = log.end();
         self.apply_slots(log, slots);
@@ -250,17 +307,17 @@ impl Engine {
     ) {
         let mut tables = self.tables.write();
         slots.into_iter().for_each(|(key, slot)| tables.active.set(key, slot));
-        let full = tables.active.bytes() >= self.settings.memtable_bytes;
+        let is_full = tables.active.bytes() >= self.settings.memtable_bytes;
         drop(tables);
-        self.appended(log, full);
+        self.after_append(log, is_full);
     }
 
-    /// Makes earlier programs refuse the store if they do not know the format of `payloads`. This is durable
-    /// before the log gets the first such record: their garbage collection would delete chunks that only such
-    /// records refer to.
+    /// Raises the store's format version if `payloads` need it, so that older versions of Larder refuse to
+    /// open the store. This must be durable before the first such record is appended, because an older
+    /// version's garbage collection would delete chunks referenced only by those records.
     ///
     /// # Errors
-    /// `NoSpace` and other errors of the disk.
+    /// `NoSpace` and other disk errors.
     fn raise_format(&self, payloads: &[Payload]) -> Result<()> {
         let versions = payloads.iter().map(|payload| meta_version(payload.flags));
         let version = versions.max().unwrap_or_default();
@@ -270,7 +327,7 @@ impl Engine {
         self.change_format(|before| version.max(before))
     }
 
-    /// Gives the superblock the format that `change` makes of the present one.
+    /// Updates the superblock's format version to `change(current)`.
     pub(crate) fn change_format(&self, change: impl FnOnce(Version) -> Version) -> Result<()> {
         let mut superblock = self.superblock.lock();
         let next = Superblock { version: change(superblock.version), ..*superblock };
@@ -286,16 +343,16 @@ impl Engine {
     /// Appends a batch. If the disk is full, releases half of the reserve and tries again.
     ///
     /// # Errors
-    /// Returns the errors of [`LogEndGuard::batch`]. After an error nothing has changed.
+    /// Same as [`LogEndGuard::append_batch`]. After an error nothing has changed.
     pub(crate) fn append_batch(
         &self,
         log: &mut LogEndGuard<'_>,
         payloads: &[Payload],
     ) -> Result<Vec<Header>> {
-        self.reserve.with_reserve(|| log.batch(payloads))
+        self.reserve.with_reserve(|| log.append_batch(payloads))
     }
 
-    /// Encodes a batch without changes as payloads of META records, in the format that the store has already.
+    /// Encodes a batch that has no feed entries as META payloads, using the store's current format.
     ///
     /// # Errors
     /// `Invalid` if a key is too long.
@@ -311,27 +368,30 @@ impl Engine {
         batch: &WriteBatch,
         may_compress: bool,
     ) -> Result<Vec<Payload>> {
-        let encode = |part: Encoded| {
+        let encode = |part: EncodedPayload| {
             let payload = self.codec.encode_meta(part.bytes, may_compress);
             let flags = payload.flags | if part.is_format_2 { FORMAT_2 } else { 0 };
-            Payload { flags, edits: part.edits, ..payload }
+            Payload { flags, edits: part.edit_count, ..payload }
         };
         Ok(edits::encode(project, batch)?.into_iter().map(encode).collect())
     }
 
-    /// Releases the lock on the end of the log and requests a checkpoint if one is due. `full` is true if the
-    /// memtable has reached its limit.
-    pub(crate) fn appended(&self, log: LogEndGuard<'_>, full: bool) {
+    /// Releases the lock on the end of the log and requests a checkpoint if one is due. `is_full` is true if
+    /// the memtable has reached its limit.
+    pub(crate) fn after_append(&self, log: LogEndGuard<'_>, is_full: bool) {
         let end = log.end();
         log.release();
-        let mut work = self.work.lock();
-        // Since the lock was released, a checkpoint may have passed this end.
-        let segments = u64::from(end.segment().saturating_sub(work.checkpoint.segment()));
-        let grown = segments * u64::from(self.settings.segment_bytes) + u64::from(end.offset());
-        let due = full || grown > self.settings.checkpoint_log_bytes + u64::from(work.checkpoint.offset());
-        if due && !work.wanted {
-            work.wanted = true;
-            self.work_changed.notify_all();
+        let mut checkpointer = self.checkpointer.lock();
+        // A checkpoint may have moved past `end` since the lock was released.
+        let segments = u64::from(end.segment().saturating_sub(checkpointer.checkpoint.segment()));
+        let bytes_from_segment_start =
+            segments * u64::from(self.settings.segment_bytes) + u64::from(end.offset());
+        let due = is_full
+            || bytes_from_segment_start
+                > self.settings.checkpoint_log_bytes + u64::from(checkpointer.checkpoint.offset());
+        if due && !checkpointer.checkpoint_requested {
+            checkpointer.checkpoint_requested = true;
+            self.checkpointer_changed.notify_all();
         }
     }
 
@@ -343,18 +403,18 @@ impl Engine {
     /// Returns the index.
     ///
     /// # Errors
-    /// `Unavailable` while there is none.
+    /// `Unavailable` while the index is being rebuilt or after the store is closed.
     pub(crate) fn index(&self) -> Result<Arc<Index>> {
         let index = self.index.read().clone();
         index.ok_or_else(|| Error::unavailable("the index is being rebuilt, or the store is closed"))
     }
 
-    fn long_value(&self, key: &[u8], location: RecordLocation) -> Result<Vec<u8>> {
+    fn read_large_value(&self, key: &[u8], location: RecordLocation) -> Result<Vec<u8>> {
         let stored = self.segments.checked_payload(location.position, location.stored_len);
         // If the segment is missing, the value is damaged, not absent.
         let stored = stored.map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
-                Error::corrupt(format!("segment of record {} is missing", location.position))
+                Error::corrupt(format!("the segment containing record {} is missing", location.position))
                     .with_source(error)
             }
             _ => error,

@@ -14,18 +14,19 @@ use super::record_reader::RecordReader;
 use crate::catalog::{CatalogChange, Cursor};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result};
 
-/// The most segments that a reader walks through: with 256 MiB each, they have some 250,000 chunks, and each
-/// takes a disk access. Clients give up long before the end of a longer way, and would begin again each time.
-/// To list everything takes less time.
-const WALKED_MAX: u32 = 256;
-/// The most of them whose heads are fetched from the copy for that. A head may be a whole segment.
-const FETCHED_MAX: usize = 16;
+/// The maximum number of segments that a reader scans. At 256 MiB each, that many segments hold about 250,000
+/// chunks, and skipping each chunk costs a disk access. Clients would time out on a longer scan and restart
+/// it every time, and a full listing is faster anyway.
+const MAX_SCANNED_SEGMENTS: u32 = 256;
+/// The maximum number of segments whose metadata is fetched from the backup for a scan. The metadata can be
+/// as large as the whole segment.
+const MAX_FETCHED_SEGMENTS: usize = 16;
 
 /// The state of one read of the feed.
-struct Reader {
+struct FeedReader {
     project: ProjectNumber,
-    at: LogPosition,
-    /// Number of entries of the record at `at` that were read before.
+    position: LogPosition,
+    /// The number of feed entries in the record at `position` that have already been read.
     skip: usize,
     changes: Vec<CatalogChange>,
     limit: usize,
@@ -33,97 +34,100 @@ struct Reader {
 
 impl Engine {
     /// Returns the cursor after the newest entry.
-    pub(crate) fn now(&self) -> Cursor {
-        cursor(self.appender.shown_end().unwrap_or_else(|| self.appender.end()), 0)
+    pub(crate) fn latest_cursor(&self) -> Cursor {
+        encode_cursor(self.appender.committed_end().unwrap_or_else(|| self.appender.end()), 0)
     }
 
-    /// Returns up to `limit` entries of `project` after the cursor `after`, and the cursor after the last of
-    /// them.
+    /// Returns up to `limit` feed entries of `project` after the cursor `after`, and the cursor following the
+    /// last one.
     ///
     /// # Errors
-    /// `Conflict` if a part of the log after the cursor no longer exists and may have had some, or if it
-    /// would take too long to find them; `Invalid` if `after` is not a cursor.
-    pub(crate) fn changes_of(
+    /// `Conflict` if part of the log after the cursor is gone and may have contained entries, or if finding
+    /// the entries would take too long; `Invalid` if `after` is malformed.
+    pub(crate) fn changes_for(
         &self,
         project: ProjectNumber,
         after: &Cursor,
         limit: usize,
     ) -> Result<(Vec<CatalogChange>, Cursor)> {
-        let shown = self.appender.shown_end();
-        // This also waits until the last batch is in `feeds`.
+        let visible_end = self.appender.committed_end();
+        // `end` takes the log lock, so this also waits until the last batch has been added to `feeds`.
         let end = self.appender.end();
-        let (at, skip) = parse(&after.0)?;
-        if at > end {
+        let (position, skip) = decode_cursor(&after.0)?;
+        if position > end {
             return Err(unknown_cursor());
         }
-        shown.map_or(Ok(()), |shown| self.appender.wait_durable(shown))?;
-        let end = shown.unwrap_or(end);
-        let mut reader = Reader { project, at, skip, changes: Vec::new(), limit };
-        while reader.changes.len() < limit && reader.at < end {
-            let next = self.next_changes(&reader, end);
-            if let Some(next) = next.filter(|next| *next != reader.at) {
-                reader.at = next;
+        visible_end.map_or(Ok(()), |visible_end| self.appender.wait_durable(visible_end))?;
+        let end = visible_end.unwrap_or(end);
+        let mut reader = FeedReader { project, position, skip, changes: Vec::new(), limit };
+        while reader.changes.len() < limit && reader.position < end {
+            let next = self.next_record_with_changes(&reader, end);
+            if let Some(next) = next.filter(|next| *next != reader.position) {
+                reader.position = next;
                 reader.skip = 0;
                 continue;
             }
-            if next.is_none() && !self.can_walk(reader.at, end) {
+            if next.is_none() && !self.can_scan(reader.position, end) {
                 return Err(unknown_cursor());
             }
-            let records = RecordReader::open(&self.segments, reader.at..end);
+            let records = RecordReader::open(&self.segments, reader.position..end);
             let mut records =
                 records.map_err(|e| if e.kind() == ErrorKind::NotFound { unknown_cursor() } else { e })?;
             self.read_feed(&mut records, &mut reader, end)?;
         }
-        Ok((reader.changes, cursor(reader.at, reader.skip)))
+        Ok((reader.changes, encode_cursor(reader.position, reader.skip)))
     }
 
-    /// Returns true if the log can be walked from `at` to where the positions of changes are known, or to
-    /// `end`. The feed entries of a segment are gone after its compaction.
-    fn can_walk(&self, at: LogPosition, end: LogPosition) -> bool {
+    /// Returns true if the log can be scanned from `at` up to `end` or the start of the feed index, whichever
+    /// comes first. The range must not be too long, and all its segments must still exist, because compacting
+    /// a segment discards its feed entries.
+    fn can_scan(&self, at: LogPosition, end: LogPosition) -> bool {
         let from = at.segment();
-        let to = self.feeds.since().min(end).segment();
-        to.saturating_sub(from) <= WALKED_MAX
-            && self.segments.reaches(from, to)
-            && (from..=to).filter(|number| self.segments.lacks_head(*number)).count() <= FETCHED_MAX
+        let to = self.feeds.complete_from().min(end).segment();
+        to.saturating_sub(from) <= MAX_SCANNED_SEGMENTS
+            && self.segments.contains_range(from, to)
+            && (from..=to).filter(|number| self.segments.is_meta_missing(*number)).count()
+                <= MAX_FETCHED_SEGMENTS
     }
 
-    /// Returns where the next record with entries for `reader` is, or `end` if there is none. Returns `None`
-    /// if that is not known, so that the log has to be walked.
-    fn next_changes(&self, reader: &Reader, end: LogPosition) -> Option<LogPosition> {
-        self.feeds.next(reader.project, reader.at).map(|next| next.min(end))
+    /// Returns the position of the next record with entries for `reader`, or `end` if there is none. Returns
+    /// `None` if the feed index does not know, in which case the log must be scanned.
+    fn next_record_with_changes(&self, reader: &FeedReader, end: LogPosition) -> Option<LogPosition> {
+        self.feeds.next(reader.project, reader.position).map(|next| next.min(end))
     }
 
-    fn read_feed(&self, records: &mut RecordReader, reader: &mut Reader, end: LogPosition) -> Result<()> {
-        while reader.changes.len() < reader.limit && reader.at < end {
+    fn read_feed(&self, records: &mut RecordReader, reader: &mut FeedReader, end: LogPosition) -> Result<()> {
+        while reader.changes.len() < reader.limit && reader.position < end {
             if records.at_end() {
-                reader.at = LogPosition::first_in(reader.at.segment() + 1);
+                reader.position = LogPosition::first_in(reader.position.segment() + 1);
                 return Ok(());
             }
             let header = records.header()?.ok_or_else(unknown_cursor)?;
             if header.kind == RecordKind::Meta {
                 let payload = records.payload(&header)?.ok_or_else(unknown_cursor)?;
                 let plain = self.codec.decode_meta(header.flags, header.raw_len, payload)?;
-                let found = edits::decode(&plain)?.changes_of(reader.project)?;
-                let entries = found.len();
-                let left = reader.limit - reader.changes.len();
-                reader.changes.extend(found.into_iter().skip(reader.skip).take(left));
-                if entries.saturating_sub(reader.skip) > left {
-                    reader.skip += left;
+                let found = edits::decode(&plain)?.changes_for(reader.project)?;
+                let entry_count = found.len();
+                let remaining = reader.limit - reader.changes.len();
+                reader.changes.extend(found.into_iter().skip(reader.skip).take(remaining));
+                if entry_count.saturating_sub(reader.skip) > remaining {
+                    reader.skip += remaining;
                     return Ok(());
                 }
             }
             reader.skip = 0;
             records.skip(&header);
-            reader.at = records.position();
-            // After the last entry, the cursor must not depend on what others have written meanwhile.
+            reader.position = records.position();
+            // Once the limit is reached, do not skip ahead, because the cursor must not depend on concurrent
+            // writes.
             if reader.changes.len() < reader.limit
-                && let Some(next) = self.next_changes(reader, end)
+                && let Some(next) = self.next_record_with_changes(reader, end)
             {
-                if next.segment() != reader.at.segment() {
+                if next.segment() != reader.position.segment() {
                     return Ok(());
                 }
                 records.move_to(next);
-                reader.at = next;
+                reader.position = next;
             }
         }
         Ok(())
@@ -134,18 +138,18 @@ fn unknown_cursor() -> Error {
     Error::conflict("the change feed does not contain the cursor")
 }
 
-fn cursor(position: LogPosition, skip: usize) -> Cursor {
+fn encode_cursor(position: LogPosition, skip: usize) -> Cursor {
     let mut bytes = position.0.to_be_bytes().to_vec();
     bytes.extend_from_slice(&(skip as u32).to_be_bytes());
     Cursor(bytes)
 }
 
-fn parse(bytes: &[u8]) -> Result<(LogPosition, usize)> {
+fn decode_cursor(bytes: &[u8]) -> Result<(LogPosition, usize)> {
     if bytes.is_empty() {
-        // The beginning of the log. It may no longer exist.
+        // An empty cursor stands for the beginning of the log, which may no longer exist.
         return Ok((LogPosition::first_in(1), 0));
     }
-    let malformed = |_| Error::invalid("malformed cursor of the change feed");
+    let malformed = |_| Error::invalid("malformed change feed cursor");
     let bytes: &[u8; 12] = bytes.try_into().map_err(malformed)?;
     let position = u64::from_be_bytes(bytes[..8].try_into().expect("8 of 12 bytes"));
     let skip = u32::from_be_bytes(bytes[8..].try_into().expect("4 of 12 bytes"));
@@ -159,9 +163,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursor_is_golden() {
-        let here = cursor(LogPosition::new(2, 0x0103), 5);
-        assert_eq!(here.0, [0, 0, 0, 2, 0, 0, 1, 3, 0, 0, 0, 5]);
-        assert_eq!(parse(&here.0).expect("cursor is valid"), (LogPosition::new(2, 0x0103), 5));
+    fn cursor_encoding_is_stable() {
+        let encoded = encode_cursor(LogPosition::new(2, 0x0103), 5);
+        assert_eq!(encoded.0, [0, 0, 0, 2, 0, 0, 1, 3, 0, 0, 0, 5]);
+        assert_eq!(decode_cursor(&encoded.0).expect("cursor is valid"), (LogPosition::new(2, 0x0103), 5));
     }
 }

@@ -1,23 +1,23 @@
-//! Knows where the newest changes of each project are in the log, so that a reader of one feed reads neither
-//! the chunks between them nor the changes of other projects.
+//! An in-memory index of the log positions of each project's recent changes. It lets a feed reader skip
+//! chunks and other projects' changes.
 //!
-//! After a start it is empty, and readers with older cursors walk the log.
+//! The index is empty at startup, and readers with older cursors scan the log instead.
 
 use super::format::position::LogPosition;
 use larder_core::ProjectNumber;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The most records that are remembered. They take 1 MiB.
-const RECORDS_MAX: usize = 65_536;
+/// The maximum number of records indexed (1 MiB).
+const MAX_RECORDS: usize = 65_536;
 
-/// The positions of the newest records with changes.
+/// The positions of the newest log records that contain feed entries.
 pub(crate) struct FeedIndex(Mutex<Records>);
 
 #[derive(Default)]
 struct Records {
-    /// Every record with changes from here on is known.
-    since: LogPosition,
+    /// Every record with changes at or after this position is indexed.
+    complete_from: LogPosition,
     /// The positions of the records, oldest first.
     by_project: BTreeMap<ProjectNumber, VecDeque<LogPosition>>,
     /// The project of each record, oldest first.
@@ -27,37 +27,38 @@ struct Records {
 impl FeedIndex {
     /// Creates the index for a log that ends at `end`.
     pub(crate) fn new(end: LogPosition) -> Self {
-        Self(Mutex::new(Records { since: end, ..Records::default() }))
+        Self(Mutex::new(Records { complete_from: end, ..Records::default() }))
     }
 
-    /// Returns the position from which on every record with changes is known.
-    pub(crate) fn since(&self) -> LogPosition {
-        self.0.lock().since
+    /// Returns the position from which the index is complete.
+    pub(crate) fn complete_from(&self) -> LogPosition {
+        self.0.lock().complete_from
     }
 
-    /// Adds the positions of records with changes of `project`. The caller must hold the lock on the end of
-    /// the log since it appended them.
+    /// Adds the positions of records with changes for `project`. The caller must have held the log lock since
+    /// appending them.
     pub(crate) fn add(&self, project: ProjectNumber, positions: impl Iterator<Item = LogPosition>) {
         let mut records = self.0.lock();
         positions.for_each(|position| records.add(project, position));
     }
 
-    /// Returns the position of the first record with changes of `project` at `from` or later, or
-    /// [`LogPosition::MAX`] if there is none. Returns `None` if the log has to be walked from there.
+    /// Returns the position of the first record with changes for `project` at or after `from`, or
+    /// [`LogPosition::MAX`] if there is none. Returns `None` if `from` predates the index, so the log must be
+    /// scanned.
     pub(crate) fn next(&self, project: ProjectNumber, from: LogPosition) -> Option<LogPosition> {
         let records = self.0.lock();
-        if from < records.since {
+        if from < records.complete_from {
             return None;
         }
-        let Some(own) = records.by_project.get(&project) else { return Some(LogPosition::MAX) };
-        let next = own.partition_point(|position| *position < from);
-        Some(own.get(next).copied().unwrap_or(LogPosition::MAX))
+        let Some(positions) = records.by_project.get(&project) else { return Some(LogPosition::MAX) };
+        let next = positions.partition_point(|position| *position < from);
+        Some(positions.get(next).copied().unwrap_or(LogPosition::MAX))
     }
 }
 
 impl Records {
     fn add(&mut self, project: ProjectNumber, position: LogPosition) {
-        if self.order.len() == RECORDS_MAX {
+        if self.order.len() == MAX_RECORDS {
             self.forget_oldest();
         }
         self.order.push_back(project);
@@ -66,11 +67,11 @@ impl Records {
 
     fn forget_oldest(&mut self) {
         let Some(project) = self.order.pop_front() else { return };
-        let Some(own) = self.by_project.get_mut(&project) else { return };
-        if let Some(oldest) = own.pop_front() {
-            self.since = LogPosition(oldest.0 + 1);
+        let Some(positions) = self.by_project.get_mut(&project) else { return };
+        if let Some(oldest) = positions.pop_front() {
+            self.complete_from = LogPosition(oldest.0 + 1);
         }
-        if own.is_empty() {
+        if positions.is_empty() {
             self.by_project.remove(&project);
         }
     }
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_record_of_a_project_is_found() {
+    fn finds_the_next_record_per_project() {
         let feeds = FeedIndex::new(at(200));
         feeds.add(OTHER, [at(200), at(300)].into_iter());
         feeds.add(HOME, [at(400)].into_iter());
@@ -103,10 +104,10 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_records_are_forgotten() {
+    fn evicts_the_oldest_records() {
         let feeds = FeedIndex::new(at(1));
         feeds.add(OTHER, [at(1)].into_iter());
-        feeds.add(HOME, (2..RECORDS_MAX + 2).map(at));
+        feeds.add(HOME, (2..MAX_RECORDS + 2).map(at));
         assert_eq!(feeds.next(OTHER, at(1)), None);
         assert_eq!(feeds.next(OTHER, at(2)), Some(LogPosition::MAX));
         assert_eq!(feeds.next(HOME, at(2)), Some(at(2)));

@@ -1,8 +1,8 @@
-//! Records the file operations of a store, or makes them fail. For tests.
+//! Records a store's file operations and injects faults, for tests.
 //!
-//! A recording contains every write, sync, rename and deletion in order. From it, a test constructs the
-//! states in which a power cut may leave the disk: everything that was synced, and any subset of the rest in
-//! any order.
+//! A recording contains every write, sync, rename and deletion in order. From it, a test can construct the
+//! states in which a power loss might leave the disk: everything that was synced, plus any subset of the rest
+//! in any order.
 
 use parking_lot::Mutex;
 use std::io;
@@ -14,7 +14,7 @@ pub enum IoEvent {
     Create(String),
     /// Bytes were written at an offset.
     Write(String, u64, Vec<u8>),
-    /// The file was cut or extended to a length.
+    /// The file was truncated or extended to a length.
     Truncate(String, u64),
     /// fdatasync(2) of the file returned.
     Sync(String),
@@ -49,14 +49,14 @@ pub struct IoTrace(Mutex<TraceState>);
 struct TraceState {
     recording: bool,
     events: Vec<IoEvent>,
-    rules: Vec<Rule>,
+    faults: Vec<Fault>,
 }
 
 #[derive(Debug)]
-struct Rule {
-    action: IoOperation,
-    passes: u64,
-    fails: u64,
+struct Fault {
+    operation: IoOperation,
+    remaining_successes: u64,
+    remaining_failures: u64,
     errno: i32,
 }
 
@@ -66,15 +66,20 @@ impl IoTrace {
         Self(Mutex::new(TraceState { recording: true, ..TraceState::default() }))
     }
 
-    /// Lets the next `passes` operations of this type succeed and the following `fails` ones fail with
-    /// `errno`.
-    pub fn fail(&self, action: IoOperation, passes: u64, fails: u64, errno: i32) {
-        self.0.lock().rules.push(Rule { action, passes, fails, errno });
+    /// Lets the next `successes` operations of this type succeed, and makes the following `failures`
+    /// operations fail with `errno`.
+    pub fn fail(&self, operation: IoOperation, successes: u64, failures: u64, errno: i32) {
+        self.0.lock().faults.push(Fault {
+            operation,
+            remaining_successes: successes,
+            remaining_failures: failures,
+            errno,
+        });
     }
 
     /// Removes all faults.
-    pub fn heal(&self) {
-        self.0.lock().rules.clear();
+    pub fn clear_faults(&self) {
+        self.0.lock().faults.clear();
     }
 
     /// Adds a mark to the recording, such as "commit 7 was acknowledged".
@@ -88,20 +93,20 @@ impl IoTrace {
     }
 
     pub(super) fn record(&self, event: impl FnOnce() -> IoEvent) {
-        let mut inner = self.0.lock();
-        if inner.recording {
-            inner.events.push(event());
+        let mut state = self.0.lock();
+        if state.recording {
+            state.events.push(event());
         }
     }
 
-    pub(super) fn check(&self, action: IoOperation) -> io::Result<()> {
-        let mut inner = self.0.lock();
-        for rule in inner.rules.iter_mut().filter(|rule| rule.action == action) {
-            if rule.passes > 0 {
-                rule.passes -= 1;
-            } else if rule.fails > 0 {
-                rule.fails -= 1;
-                return Err(io::Error::from_raw_os_error(rule.errno));
+    pub(super) fn check(&self, operation: IoOperation) -> io::Result<()> {
+        let mut state = self.0.lock();
+        for fault in state.faults.iter_mut().filter(|fault| fault.operation == operation) {
+            if fault.remaining_successes > 0 {
+                fault.remaining_successes -= 1;
+            } else if fault.remaining_failures > 0 {
+                fault.remaining_failures -= 1;
+                return Err(io::Error::from_raw_os_error(fault.errno));
             }
         }
         Ok(())

@@ -1,10 +1,10 @@
-//! The key-value index of a store, as a catalog uses it.
+//! The `Kv` implementation through which a catalog uses the log store.
 
 use super::LogKv;
 use super::format::position::LogPosition;
 use crate::catalog::{CatalogChange, Cursor};
 use crate::chunks::ChunkStore;
-use crate::kv::{KeyValue, Kv, WriteBatch};
+use crate::kv::{KeyValue, Kv, PairVisitor, WriteBatch};
 use larder_core::{ProjectNumber, Result};
 
 impl Kv for LogKv {
@@ -14,6 +14,16 @@ impl Kv for LogKv {
 
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
         self.0.engine.scan(prefix, after, limit)
+    }
+
+    fn visit(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+        visitor: PairVisitor<'_>,
+    ) -> Result<()> {
+        self.0.engine.visit(prefix, after, limit, visitor)
     }
 
     fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
@@ -30,27 +40,28 @@ impl Kv for LogKv {
 
     fn wait_durable(&self, position: u64) -> Result<()> {
         match position {
-            // A commit that changed nothing still promises that everything before it is durable.
+            // Position 0 belongs to a commit that changed nothing. Such a commit still promises that
+            // everything before it is durable, so sync the whole log.
             0 => ChunkStore::sync(&*self.0),
             position => self.0.engine.appender.wait_durable(LogPosition(position)),
         }
     }
 
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
-        self.changes_of(ProjectNumber::HOME, after, limit)
+        self.changes_for(ProjectNumber::HOME, after, limit)
     }
 
-    fn changes_of(
+    fn changes_for(
         &self,
         project: ProjectNumber,
         after: &Cursor,
         limit: usize,
     ) -> Result<(Vec<CatalogChange>, Cursor)> {
-        self.0.engine.changes_of(project, after, limit)
+        self.0.engine.changes_for(project, after, limit)
     }
 
-    fn now(&self) -> Cursor {
-        self.0.engine.now()
+    fn latest_cursor(&self) -> Cursor {
+        self.0.engine.latest_cursor()
     }
 
     fn check_complete(&self) -> Result<()> {

@@ -1,5 +1,5 @@
-//! The memtables: committed changes that are not in the index yet. Writes go to the active table, while a
-//! checkpoint moves the frozen one into the index. Reads look here before they ask the index.
+//! The memtables, which hold committed changes that are not in the index yet. Writes go to the active table
+//! while a checkpoint flushes the frozen table. Reads check both before the index.
 
 use super::format::position::LogPosition;
 use crate::kv::KeyValue;
@@ -16,19 +16,19 @@ const OVERHEAD_BYTES: usize = 68;
 /// A key and its slot; without a slot, the key is deleted.
 #[derive(Debug)]
 struct Edit {
-    /// The [`prefix_of`] the key.
+    /// The numeric prefix of the key. See [`key_prefix`].
     prefix: u64,
-    /// The length of the key in 2 bytes, the key, the slot. One allocation holds both, because a memtable has
-    /// hundreds of thousands of edits.
+    /// The key length (2 bytes), followed by the key and the slot. Key and slot share one allocation, because
+    /// a memtable has hundreds of thousands of edits.
     bytes: Box<[u8]>,
 }
 
 impl Edit {
     fn new(key: &[u8], slot: Option<&[u8]>) -> Self {
         debug_assert!(slot.is_none_or(|slot| !slot.is_empty()), "a slot begins with its kind");
-        let key_len = u16::try_from(key.len()).expect("a record of the log has no longer key");
+        let key_len = u16::try_from(key.len()).expect("log records cannot have longer keys");
         let bytes = [&key_len.to_le_bytes()[..], key, slot.unwrap_or_default()].concat();
-        Self { prefix: prefix_of(key), bytes: bytes.into_boxed_slice() }
+        Self { prefix: key_prefix(key), bytes: bytes.into_boxed_slice() }
     }
 
     fn parts(&self) -> (&[u8], Option<&[u8]>) {
@@ -42,35 +42,35 @@ impl Edit {
     }
 }
 
-/// Returns a prefix of the key as a number that preserves the order of keys: a lower key has a lower or equal
-/// number.
+/// Returns an order-preserving numeric prefix of `key`: a smaller key has a smaller or equal prefix.
 ///
-/// The id of 8 bytes that follows the kind of a key often begins with zeros. The prefix contains only the
-/// number of these zeros, so that most keys of nodes and chunks, and many names, have different prefixes.
-fn prefix_of(key: &[u8]) -> u64 {
+/// The 8-byte id after a key's kind byte often starts with zeros. The prefix stores only the count of those
+/// zeros, so that most node and chunk keys, and many names, get distinct prefixes.
+fn key_prefix(key: &[u8]) -> u64 {
     let mut start = [0; 16];
     let len = key.len().min(start.len());
     start[..len].copy_from_slice(&key[..len]);
     let kind = u64::from(start[0]) << 56;
     let rest = u128::from_be_bytes(start) << 8;
     if start[0] < 0x80 {
-        return kind | prefix_of_id(rest);
+        return kind | id_prefix(rest);
     }
-    // The number of a project comes before the id. Only 16 of its bits fit; higher numbers share a prefix.
+    // In the keys of projects other than `home`, the project number comes before the id. The prefix has room
+    // for only 16 bits of it, so all higher project numbers share one prefix.
     let number = ((rest >> 96) as u64).min(0xffff);
-    let id = if number < 0xffff { prefix_of_id(rest << 32) >> 16 } else { 0 };
+    let id = if number < 0xffff { id_prefix(rest << 32) >> 16 } else { 0 };
     kind | (number << 40) | id
 }
 
-/// Returns the 56 bits of a prefix for an id and what follows it.
-fn prefix_of_id(rest: u128) -> u64 {
+/// Compresses an id and the bytes after it into the low 56 bits of a prefix.
+fn id_prefix(rest: u128) -> u64 {
     let zeros = (rest.leading_zeros() / 8).min(8);
     let id_len = u64::from(8 - zeros);
     (id_len << 52) | ((rest << (8 * zeros)) >> 76) as u64
 }
 
-/// A key with its prefix. The prefix is compared first, because it is in the tree itself: to read a key there
-/// costs a cache miss.
+/// A key with its numeric prefix. The prefix is compared first because it is stored inline in the tree,
+/// whereas reading the key costs a cache miss.
 trait PrefixedKey {
     fn prefix(&self) -> u64;
     fn key(&self) -> &[u8];
@@ -86,7 +86,7 @@ impl PrefixedKey for Edit {
     }
 }
 
-/// The prefix of a key to search for, and the key.
+/// A search key, preceded by its prefix.
 impl PrefixedKey for (u64, &[u8]) {
     fn prefix(&self) -> u64 {
         self.0
@@ -148,8 +148,8 @@ impl Eq for Edit {}
 #[derive(Debug, Default)]
 pub(crate) struct Memtable {
     edits: BTreeSet<Edit>,
-    /// One bit for each first byte of the keys, which names their kind. Most kinds have no edits, and need no
-    /// search.
+    /// A bitmap of the key kinds (first bytes) in this table. Most kinds have no edits, so lookups for them
+    /// skip the search.
     kinds: [u64; 4],
     bytes: usize,
     reappended_bytes: usize,
@@ -158,7 +158,7 @@ pub(crate) struct Memtable {
 impl Memtable {
     /// Sets the slot of `key`, or deletes the key with `None`.
     pub(crate) fn set(&mut self, key: Vec<u8>, slot: Option<Vec<u8>>) {
-        let (word, bit) = kind_of(&key);
+        let (word, bit) = kind_bit(&key);
         self.kinds[word] |= bit;
         let edit = Edit::new(&key, slot.as_deref());
         self.bytes += edit.bytes();
@@ -176,8 +176,8 @@ impl Memtable {
         self.reappended_bytes += OVERHEAD_BYTES + key.len() + value.len();
     }
 
-    /// Returns the approximate maximum memory in bytes that a replay of the log since the start of this table
-    /// takes.
+    /// Returns an estimated upper bound on the memory, in bytes, needed to replay the log written since this
+    /// table was started.
     pub(crate) fn replay_bytes(&self) -> usize {
         self.bytes + self.reappended_bytes
     }
@@ -193,22 +193,22 @@ impl Memtable {
     }
 
     fn find(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        let (word, bit) = kind_of(key);
+        let (word, bit) = kind_bit(key);
         if self.kinds[word] & bit == 0 {
             return None;
         }
-        self.edits.get(&(prefix_of(key), key) as &dyn PrefixedKey).map(|edit| edit.parts().1)
+        self.edits.get(&(key_prefix(key), key) as &dyn PrefixedKey).map(|edit| edit.parts().1)
     }
 
-    fn behind(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        let start = start.map(|key| (prefix_of(key), key));
+    fn range_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        let start = start.map(|key| (key_prefix(key), key));
         let start = start.as_ref().map(|key| key as &dyn PrefixedKey);
         self.edits.range::<dyn PrefixedKey + '_, _>((start, Bound::Unbounded)).map(Edit::parts)
     }
 }
 
-/// Returns the place of a key's kind in [`Memtable::kinds`]: the index of the word, and the bit.
-fn kind_of(key: &[u8]) -> (usize, u64) {
+/// Returns the word index and bit mask of a key's kind in [`Memtable::kinds`].
+fn kind_bit(key: &[u8]) -> (usize, u64) {
     let kind = key.first().copied().unwrap_or_default();
     (usize::from(kind / 64), 1 << (kind % 64))
 }
@@ -216,9 +216,9 @@ fn kind_of(key: &[u8]) -> (usize, u64) {
 /// The active memtable and, during a checkpoint, the frozen one.
 #[derive(Debug, Default)]
 pub(crate) struct Memtables {
-    /// Takes the writes.
+    /// The table that receives writes.
     pub active: Memtable,
-    /// Is being moved into the index.
+    /// The table being flushed to the index.
     pub frozen: Option<Arc<Memtable>>,
     /// End of the log when the table was frozen.
     pub frozen_end: LogPosition,
@@ -244,25 +244,28 @@ impl Memtables {
         index: impl Iterator<Item = Result<KeyValue, E>>,
         mut visit: impl FnMut(Cow<'_, [u8]>, Cow<'_, [u8]>) -> bool,
     ) -> Result<(), E> {
-        let mut active = self.active.behind(start).peekable();
-        let mut frozen = self.frozen.iter().flat_map(|frozen| frozen.behind(start)).peekable();
+        let mut active = self.active.range_from(start).peekable();
+        let mut frozen = self.frozen.iter().flat_map(|frozen| frozen.range_from(start)).peekable();
         let mut index = index.peekable();
         loop {
             let edited = active.peek().into_iter().chain(frozen.peek()).map(|edit| edit.0).min();
             let is_later = |key: &[u8]| edited.is_some_and(|edited| edited < key);
-            let below = index.next_if(|pair| !matches!(pair, Ok((key, _)) if is_later(key))).transpose()?;
-            let edited = edited.filter(|edited| below.as_ref().is_none_or(|(key, _)| key == edited));
-            let goes_on = match (edited, below) {
+            let indexed = index.next_if(|pair| !matches!(pair, Ok((key, _)) if is_later(key))).transpose()?;
+            let edited = edited.filter(|edited| indexed.as_ref().is_none_or(|(key, _)| key == edited));
+            let should_continue = match (edited, indexed) {
                 (Some(key), _) => {
-                    let first = active.next_if(|edit| edit.0 == key);
-                    let second = frozen.next_if(|edit| edit.0 == key);
+                    let active_edit = active.next_if(|edit| edit.0 == key);
+                    let frozen_edit = frozen.next_if(|edit| edit.0 == key);
                     // The newest layer that has the key wins.
-                    first.or(second).and_then(|edit| edit.1).is_none_or(|slot| visit(key.into(), slot.into()))
+                    active_edit
+                        .or(frozen_edit)
+                        .and_then(|edit| edit.1)
+                        .is_none_or(|slot| visit(key.into(), slot.into()))
                 }
                 (None, Some((key, slot))) => visit(key.into(), slot.into()),
                 (None, None) => false,
             };
-            if !goes_on {
+            if !should_continue {
                 return Ok(());
             }
         }
@@ -275,39 +278,39 @@ mod tests {
     use std::alloc::{GlobalAlloc, Layout, System};
     use std::cell::Cell;
 
-    /// Counts the memory that each thread takes.
-    struct Counted;
+    /// Counts the memory that each thread allocates.
+    struct CountingAllocator;
 
     #[global_allocator]
-    static ALLOCATOR: Counted = Counted;
+    static ALLOCATOR: CountingAllocator = CountingAllocator;
 
     thread_local! {
-        static TAKEN_BYTES: Cell<usize> = const { Cell::new(0) };
+        static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
     }
 
     /// Returns the memory that malloc(3) takes for an allocation. Source: glibc's malloc/malloc.c.
-    fn taken_for(layout: Layout) -> usize {
+    fn malloc_size(layout: Layout) -> usize {
         (layout.size() + 8).next_multiple_of(16).max(32)
     }
 
     // SAFETY: the system's allocator does all the work.
-    unsafe impl GlobalAlloc for Counted {
+    unsafe impl GlobalAlloc for CountingAllocator {
         unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-            TAKEN_BYTES.set(TAKEN_BYTES.get().wrapping_add(taken_for(layout)));
-            // SAFETY: the caller fulfils the same conditions.
+            ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_add(malloc_size(layout)));
+            // SAFETY: the caller upholds the same contract.
             unsafe { System.alloc(layout) }
         }
 
         unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-            // Another thread may have allocated it.
-            TAKEN_BYTES.set(TAKEN_BYTES.get().wrapping_sub(taken_for(layout)));
-            // SAFETY: the caller fulfils the same conditions.
+            // The subtraction may wrap, because another thread may have allocated this memory.
+            ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_sub(malloc_size(layout)));
+            // SAFETY: the caller upholds the same contract.
             unsafe { System.dealloc(at, layout) }
         }
     }
 
     #[test]
-    fn edits_have_the_order_of_their_keys() {
+    fn edits_are_sorted_by_key() {
         let ids = [0, 1, 2, 255, 256, 0x0102_0304, 1 << 52, 1 << 60, u64::MAX].map(u64::to_be_bytes);
         let names: [&[u8]; 6] = [b"", b"\0", b"\0\0\x01", b"a", b"a long name", b"a long name too"];
         let mut keys = vec![vec![], vec![b'm'], vec![b'm', 0], vec![0; 9], vec![0; 20], vec![u8::MAX; 33]];
@@ -327,7 +330,7 @@ mod tests {
         for (i, key) in keys.iter().enumerate() {
             assert_eq!(table.find(key), Some(Some(&b"slot"[..])), "{key:?}");
             assert!(
-                table.behind(Bound::Excluded(&key[..])).map(|(key, _)| key).eq(&keys[i + 1..]),
+                table.range_from(Bound::Excluded(&key[..])).map(|(key, _)| key).eq(&keys[i + 1..]),
                 "{key:?}"
             );
         }
@@ -347,17 +350,21 @@ mod tests {
     }
 
     #[test]
-    fn a_table_takes_the_memory_that_it_reports() {
+    fn reported_size_matches_allocations() {
         const FILES: usize = 20_000;
-        let before = TAKEN_BYTES.get();
+        let before = ALLOCATED_BYTES.get();
         let mut table = Memtable::default();
         for i in 0..FILES {
             table.set([b"n", &i.to_be_bytes()[..]].concat(), Some(vec![1; 120]));
             table.set([b"d12345678", format!("file-{i}").as_bytes()].concat(), Some(vec![1; 9]));
         }
-        let taken = TAKEN_BYTES.get().wrapping_sub(before);
-        assert!(taken.abs_diff(table.bytes()) < taken / 8, "{taken} bytes, reported as {}", table.bytes());
-        assert!(taken < 300 * FILES, "{} bytes for each file", taken / FILES);
+        let allocated = ALLOCATED_BYTES.get().wrapping_sub(before);
+        assert!(
+            allocated.abs_diff(table.bytes()) < allocated / 8,
+            "{allocated} bytes, reported as {}",
+            table.bytes()
+        );
+        assert!(allocated < 300 * FILES, "{} bytes for each file", allocated / FILES);
     }
 
     #[test]
@@ -370,14 +377,14 @@ mod tests {
         frozen.set(b"b".to_vec(), Some(b"frozen".to_vec()));
         frozen.set(b"d".to_vec(), None);
         tables.frozen = Some(Arc::new(frozen));
-        let below =
+        let indexed =
             ["a", "b", "c", "d", "e"].map(|key| Ok::<_, ()>((key.as_bytes().into(), b"index".into())));
         let mut seen = Vec::new();
-        let take = |key: Cow<'_, [u8]>, slot: Cow<'_, [u8]>| {
+        let collect = |key: Cow<'_, [u8]>, slot: Cow<'_, [u8]>| {
             seen.push(format!("{}={}", String::from_utf8_lossy(&key), String::from_utf8_lossy(&slot)));
             *key != *b"d"
         };
-        tables.merge(Bound::Included(b"a"), below.into_iter(), take).expect("no errors below");
+        tables.merge(Bound::Included(b"a"), indexed.into_iter(), collect).expect("the index has no errors");
         assert_eq!(seen, ["a=frozen", "c=index", "d=active"]);
     }
 

@@ -1,27 +1,27 @@
-//! The default backend: an append-only log, which is the source of truth, with an LSM tree as its index.
+//! The default backend: an append-only log, which is the source of truth, indexed by an LSM tree.
 //!
-//! A data directory belongs to one process. It contains:
+//! A data directory is owned by one process at a time. It contains:
 //!
 //! - `segments/`: the log
-//! - `index/`: the index; if it is deleted, it is rebuilt from the log
-//! - `segment-list`: the segments that must be there
+//! - `index/`: the index, which is rebuilt from the log if deleted
+//! - `segment-list`: the segments that are expected to exist
 //! - `superblock` and `lock`
-//! - `copy-state`: what the [`copy`] in an object store contains, if there is one
+//! - `copy-state`: the contents of the backup in an object store, if there is one (see [`backup`])
 //! - `reserve`: disk space that is released when the disk is full
-//! - `staging/`: files that are being written; the code that puts files there also deletes them
+//! - `staging/`: files being written, which are cleaned up by the code that creates them
 //!
-//! A write is appended to the log and then applied to a memtable. A checkpoint moves the memtable into the
+//! A write is appended to the log and then applied to a memtable. A checkpoint flushes the memtable to the
 //! index.
 //!
 //! See `docs/design/store.md` and `docs/decisions/0100-the-log-is-the-source-of-truth.md`.
 
 mod admission;
 mod appender;
-mod bodies;
+pub mod backup;
+mod backup_format;
 mod checkpoint;
+mod chunk_io;
 mod codec;
-mod copied;
-pub mod copy;
 mod disk;
 mod engine;
 mod feed;
@@ -31,6 +31,7 @@ mod index;
 mod io_trace;
 mod log_kv;
 mod maintenance;
+mod memtable;
 mod record_reader;
 mod recover;
 mod reserve;
@@ -39,45 +40,45 @@ mod settings;
 mod slot;
 mod slot_cache;
 mod stats;
-mod tables;
 mod verified_records;
 
 pub use appender::SyncStats;
 pub use disk::Disk;
 pub use io_trace::{IoEvent, IoOperation, IoTrace};
-pub use maintenance::access::Pace;
-pub use maintenance::collect::Mark;
-pub use maintenance::evict::{Evicted, EvictionTarget};
-pub use settings::{LogParts, LogSettings};
-pub use stats::{GcStats, ScrubStats, SegmentStats, Stats};
+pub use maintenance::access::Throttle;
+pub use maintenance::evict::{EvictionStats, EvictionTarget};
+pub use maintenance::gc::MarkFn;
+pub use settings::{LogDeps, LogSettings};
+pub use stats::{GcStats, ScrubStats, SegmentStats, StoreStats};
 
-use crate::chunks::{ChunkStore, Fetched, Lease, Leases, Put, must_fit};
+use crate::chunks::{ChunkStore, FetchCallback, Lease, Leases, PutOutcome, check_fits};
 use crate::lru_clock::LruClock;
+use backup::{BackupDeps, LogBackup, TailStore};
+use backup_format::RemoteLog;
 use bytes::Bytes;
-use copied::CopiedLog;
-use copy::{CopyParts, LogCopy, TailStore};
 use disk::DataDirLock;
 use engine::Engine;
 use format::superblock::Version;
 use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp};
 use maintenance::access::Maintenance;
 use maintenance::evict::EvictionScope;
-use maintenance::{collect, evict, scrub};
+use maintenance::{evict, gc, scrub};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// The most garbage collections that one write waits for: one may be running already, and the next one frees
-/// the space that was released since it began.
-const COLLECTIONS_MAX: usize = 2;
+/// The maximum number of garbage collections that one write waits for. It is two because a collection may
+/// already be running, and space that was released after it began is only freed by the next one.
+const MAX_GC_WAITS: usize = 2;
 
-/// A store in a data directory: a chunk store, and through [`LogStore::kv`] the index of a catalog.
+/// A store in a data directory. It is a chunk store, and [`LogStore::kv`] provides the key-value index for a
+/// catalog.
 pub struct LogStore {
     engine: Arc<Engine>,
     checkpointer: Mutex<Option<JoinHandle<()>>>,
-    copy: Option<LogCopy>,
+    backup: Option<LogBackup>,
     _lock: DataDirLock,
 }
 
@@ -86,76 +87,79 @@ pub struct LogStore {
 pub struct LogKv(Arc<LogStore>);
 
 impl LogStore {
-    /// Opens the store in `folder`, or creates it.
+    /// Opens or creates the store in `folder`.
     ///
     /// # Errors
-    /// `Conflict` if another process has it open (the message has its process id), `Unsupported` if another
-    /// version of the program wrote it, `Denied` if the encryption key is wrong, `Corrupt` if segments are
-    /// missing and the index cannot replace them, and errors of the disk.
-    pub fn open(folder: &Path, settings: LogSettings, parts: &LogParts) -> Result<Arc<Self>> {
-        Self::open_with(Disk::new(folder.to_owned(), parts.trace.clone()), |disk| {
-            if copy::has_copy(folder)
+    /// `Conflict` if another process has the store open (the message includes its process id); `Unsupported`
+    /// if it was written by an incompatible version of Larder; `Denied` if the encryption key is wrong;
+    /// `Corrupt` if segments are missing and the index cannot make up for them; disk errors.
+    pub fn open(folder: &Path, settings: LogSettings, deps: &LogDeps) -> Result<Arc<Self>> {
+        Self::open_with(Disk::new(folder.to_owned(), deps.trace.clone()), |disk| {
+            if backup::has_backup(folder)
                 || disk.superblock()?.is_some_and(|found| found.version == Version::Four)
             {
-                return Err(Error::invalid("this drive has a copy, and opens only with it")
-                    .advise("name the copy with --copy"));
+                return Err(Error::invalid("this drive has a backup and cannot be opened without it")
+                    .with_hint("specify the backup with --backup"));
             }
-            Ok((Arc::new(open_engine(disk.clone(), settings, parts, None)?), None))
+            Ok((Arc::new(open_engine(disk.clone(), settings, deps, None)?), None))
         })
     }
 
-    /// Opens or creates a store with a copy. Without `tail`, that needs no network unless the index is lost.
+    /// Opens or creates a store with a backup. Without `tail`, this needs no network unless the index is
+    /// lost.
     ///
-    /// With `tail`, this takes the drive over: it claims the copy, fetches what the folder lacks, and stores
-    /// a state. From then on, a commit is durable once the tail has it.
+    /// With `tail`, this server becomes the primary: it claims the backup, fetches whatever the directory
+    /// lacks, and stores a backup manifest. From then on, a commit is durable only once it is in the WAL
+    /// tail.
     ///
     /// # Errors
-    /// Same as [`LogStore::open`]. `Unavailable` if a restore is not finished, or if there is a later owner.
-    /// `Exists` if a take-over would overwrite a drive. Errors of [`LogCopy`] and of [`TailStore`].
-    pub fn open_with_copy(
+    /// Same as [`LogStore::open`]; `Unavailable` if a restore is unfinished or there is a newer primary;
+    /// `Exists` if the failover would overwrite a drive; any error from [`LogBackup`] or [`TailStore`].
+    pub fn open_with_backup(
         folder: &Path,
         settings: LogSettings,
-        parts: &LogParts,
-        copy: CopyParts,
+        deps: &LogDeps,
+        backup: BackupDeps,
         tail: Option<Arc<dyn TailStore>>,
     ) -> Result<Arc<Self>> {
-        Self::open_with(Disk::new(folder.to_owned(), parts.trace.clone()), |disk| {
-            copy::open(disk, settings, parts, copy, tail).map(|(engine, copy)| (engine, Some(copy)))
+        Self::open_with(Disk::new(folder.to_owned(), deps.trace.clone()), |disk| {
+            backup::open(disk, settings, deps, backup, tail).map(|(engine, backup)| (engine, Some(backup)))
         })
     }
 
     fn open_with(
         disk: Disk,
-        open: impl FnOnce(&Disk) -> Result<(Arc<Engine>, Option<LogCopy>)>,
+        open: impl FnOnce(&Disk) -> Result<(Arc<Engine>, Option<LogBackup>)>,
     ) -> Result<Arc<Self>> {
         let opened = disk.lock_root().and_then(|lock| Ok((lock, open(&disk)?)));
-        // Only these errors have the path: later ones are also sent to clients, which must not see it.
-        let (lock, (engine, copy)) = opened.map_err(|error| error.about(disk.root().display()))?;
+        // Add the directory's path only to errors from opening. Later errors are also sent to clients, which
+        // must not see the path.
+        let (lock, (engine, backup)) = opened.map_err(|error| error.context(disk.root().display()))?;
         let thread = {
             let engine = engine.clone();
             std::thread::Builder::new().name("larder-index".into()).spawn(move || engine.checkpoint_loop())
         };
         let thread = thread.map_err(|e| Error::io("start the checkpoint thread", e))?;
-        Ok(Arc::new(Self { engine, checkpointer: Mutex::new(Some(thread)), copy, _lock: lock }))
+        Ok(Arc::new(Self { engine, checkpointer: Mutex::new(Some(thread)), backup, _lock: lock }))
     }
 
-    /// Returns the copy of the log, if there is one.
-    pub fn copy(&self) -> Option<&LogCopy> {
-        self.copy.as_ref()
+    /// Returns the store's backup, if it has one.
+    pub fn backup(&self) -> Option<&LogBackup> {
+        self.backup.as_ref()
     }
 
-    /// With a tail, waits until it has every commit so far. An answer that is sent after this shows nothing
-    /// that the next owner could lack. Without a tail, returns at once.
+    /// Waits until all commits so far are in the WAL tail. A response sent afterward reveals nothing that
+    /// could be lost in a failover. Returns immediately if there is no WAL tail.
     ///
     /// # Errors
-    /// `Unavailable` if there is another owner, or the tail cannot be reached.
-    pub fn wait_stored(&self) -> Result<()> {
-        self.engine.appender.shown_end().map_or(Ok(()), |end| self.engine.appender.wait_durable(end))
+    /// `Unavailable` if another server has become primary or the WAL tail is unreachable.
+    pub fn wait_replicated(&self) -> Result<()> {
+        self.engine.appender.committed_end().map_or(Ok(()), |end| self.engine.appender.wait_durable(end))
     }
 
-    /// Returns true if [`LogStore::wait_stored`] has nothing to wait for. Does not block.
-    pub fn is_stored(&self) -> bool {
-        self.engine.appender.shown_end().is_none_or(|end| self.engine.appender.is_durable(end))
+    /// Returns true if [`LogStore::wait_replicated`] has nothing to wait for. Does not block.
+    pub fn is_replicated(&self) -> bool {
+        self.engine.appender.committed_end().is_none_or(|end| self.engine.appender.is_durable(end))
     }
 
     /// Returns the key-value index for a catalog on this store.
@@ -168,50 +172,58 @@ impl LogStore {
         &self.engine.leases
     }
 
-    /// Requests a checkpoint if the last request from here is [`LogSettings::checkpoint_ns`] ago and there
-    /// are changes to move. Does not wait. The caller owns the clock and should call this periodically.
+    /// Requests a background checkpoint if there are changes to flush and
+    /// [`LogSettings::checkpoint_interval_ns`] has passed since this method last requested one. The caller
+    /// supplies the time and should call this periodically.
     pub fn checkpoint_if_due(&self, now: Timestamp) {
         self.engine.checkpoint_if_due(now);
     }
 
-    /// Moves all committed changes into the index.
+    /// Flushes all committed changes to the index.
     pub fn checkpoint(&self) -> Result<()> {
         self.engine.checkpoint()
     }
 
-    /// Garbage collection: deletes every chunk that `mark` does not report and no lease protects, and then
-    /// compacts sparse segments. Reads and writes continue meanwhile.
+    /// Runs garbage collection: deletes every chunk that is neither reported by `mark` nor leased, then
+    /// compacts sparse segments. Reads and writes continue concurrently.
     ///
-    /// `mark` reports the live chunks and returns the number of manifest pages that it could not read. If
-    /// there are any, no chunk is deleted, because such a page may list it.
+    /// `mark` reports the live chunks and returns the number of manifest pages it could not read. If there
+    /// are any, no chunks are deleted, because an unread page could reference any of them.
     ///
     /// # Errors
-    /// Returns errors of [`LogStore::check_complete`] and of `mark`; then nothing was deleted. After an error
-    /// of the disk, the work done so far remains.
-    pub fn collect(&self, mark: impl FnOnce(Mark<'_>) -> Result<u64>, pace: Pace<'_>) -> Result<GcStats> {
-        collect::collect(&Maintenance::begin_deleting(&self.engine)?, mark, pace)
+    /// Any error from [`LogStore::check_complete`] or `mark`, in which case nothing was deleted. After a disk
+    /// error, the work done so far is kept.
+    pub fn collect(
+        &self,
+        mark: impl FnOnce(MarkFn<'_>) -> Result<u64>,
+        throttle: Throttle<'_>,
+    ) -> Result<GcStats> {
+        gc::collect(&Maintenance::begin_deleting(&self.engine)?, mark, throttle)
     }
 
-    /// Runs `store`, which needs `len` bytes. If the disk is full, waits for garbage collections as long as
-    /// they may help, and runs it again.
-    fn with_collections<T>(&self, len: u64, mut store: impl FnMut() -> Result<T>) -> Result<T> {
+    /// Runs `write`, which needs `len` bytes. If the disk is full, waits for garbage collection and retries,
+    /// as long as a collection might help.
+    fn retry_after_gc<T>(&self, len: u64, mut write: impl FnMut() -> Result<T>) -> Result<T> {
         let shortage = self.leases().shortage();
-        for _ in 0..COLLECTIONS_MAX {
-            // Read before the attempt, so that a collection that ends after it is not missed.
-            let finished = shortage.finished();
-            match store() {
+        for _ in 0..MAX_GC_WAITS {
+            // Read the count before the attempt, so that a collection that finishes between the attempt and
+            // the wait is not missed.
+            let finished_collections = shortage.finished_collections();
+            match write() {
                 Err(error)
-                    if error.kind() == ErrorKind::NoSpace && shortage.wait_for_collection(len, finished) => {}
+                    if error.kind() == ErrorKind::NoSpace
+                        && shortage.wait_for_collection(len, finished_collections) => {}
                 done => return done,
             }
         }
-        store()
+        write()
     }
 
-    /// Returns how many more bytes of chunks fit: into the drive if it can evict, else on the disk.
+    /// Returns how many more bytes of chunks fit. The limit is the drive's capacity if it can offload, and
+    /// the free disk space otherwise.
     fn free_bytes(&self) -> Result<u64> {
-        let of_drive = self.copy.as_ref().map(LogCopy::available_bytes).transpose()?.flatten();
-        of_drive.map_or_else(|| self.engine.reserve.available_bytes(), Ok)
+        let drive_bytes = self.backup.as_ref().map(LogBackup::available_bytes).transpose()?.flatten();
+        drive_bytes.map_or_else(|| self.engine.reserve.available_bytes(), Ok)
     }
 
     /// Returns the approximate length of the log in bytes. This is cheap.
@@ -219,45 +231,45 @@ impl LogStore {
         self.engine.log_bytes()
     }
 
-    /// Returns the chunks that no lease protects; if there are more than `count_max`, those that were written
-    /// last. Reads the whole index of chunks.
-    pub fn newest_chunks(&self, count_max: usize) -> Result<Vec<ChunkId>> {
+    /// Returns up to `max_count` of the most recently written chunks that are not leased. Scans the whole
+    /// chunk index.
+    pub fn newest_chunks(&self, max_count: usize) -> Result<Vec<ChunkId>> {
         let mut found = Vec::new();
-        self.engine.each_slot(&[slot::CHUNK], |key, value| {
-            let id = slot::chunk_of(&key)?;
+        self.engine.for_each_slot(&[slot::CHUNK], |key, value| {
+            let id = slot::parse_chunk_key(&key)?;
             if let slot::Slot::Chunk(location) = slot::Slot::decode(&value)?
-                && !self.leases().holds(&id)
+                && !self.leases().protects(&id)
             {
                 found.push((std::cmp::Reverse(location.position), id));
             }
-            if found.len() > 2 * count_max {
-                keep_first(&mut found, count_max);
+            if found.len() > 2 * max_count {
+                keep_smallest(&mut found, max_count);
             }
             Ok(())
         })?;
-        keep_first(&mut found, count_max);
+        keep_smallest(&mut found, max_count);
         Ok(found.into_iter().map(|(_, id)| id).collect())
     }
 
-    /// Evicts chunks that a server has too: deletes the least recently used chunks that `mark` does not
-    /// report and no lease protects, and compacts, until `target` is reached or nothing more can be deleted.
-    /// Stops between two segments if `go_on` returns false. Reads and writes continue meanwhile.
+    /// Evicts cached chunks that the server also has. Deletes the least recently used chunks that are neither
+    /// reported by `mark` nor leased, and compacts, until `target` is reached or nothing more can be deleted.
+    /// Stops between segments if `should_continue` returns false. Reads and writes continue concurrently.
     ///
     /// # Errors
-    /// Returns the same errors as [`LogStore::collect`].
+    /// Same as [`LogStore::collect`].
     pub fn evict(
         &self,
         target: EvictionTarget,
-        recent: &LruClock,
-        mark: impl FnOnce(Mark<'_>) -> Result<u64>,
-        go_on: &dyn Fn() -> bool,
-    ) -> Result<Evicted> {
+        lru: &LruClock,
+        mark: impl FnOnce(MarkFn<'_>) -> Result<u64>,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<EvictionStats> {
         evict::evict(
             &Maintenance::begin_deleting(&self.engine)?,
             EvictionScope::Oldest(target),
-            recent,
+            lru,
             mark,
-            go_on,
+            should_continue,
         )
     }
 
@@ -266,19 +278,19 @@ impl LogStore {
     ///
     /// # Errors
     /// Returns the same errors as [`LogStore::collect`].
-    pub fn release(
+    pub fn evict_chunks(
         &self,
         chunks: &HashSet<ChunkId>,
-        recent: &LruClock,
-        mark: impl FnOnce(Mark<'_>) -> Result<u64>,
-        go_on: &dyn Fn() -> bool,
-    ) -> Result<Evicted> {
+        lru: &LruClock,
+        mark: impl FnOnce(MarkFn<'_>) -> Result<u64>,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<EvictionStats> {
         evict::evict(
             &Maintenance::begin_deleting(&self.engine)?,
             EvictionScope::Only(chunks),
-            recent,
+            lru,
             mark,
-            go_on,
+            should_continue,
         )
     }
 
@@ -292,12 +304,13 @@ impl LogStore {
     }
 
     /// Reads and verifies every record. A damaged chunk is quarantined: reading it returns `Corrupt`, and
-    /// putting it again repairs it. Metadata of damaged records is appended again from the index.
+    /// putting it again repairs it. The metadata in damaged records is recovered from the index and appended
+    /// again.
     ///
     /// # Errors
-    /// Returns errors of the index. Read errors of the disk count as damage.
-    pub fn scrub(&self, pace: Pace<'_>) -> Result<ScrubStats> {
-        scrub::scrub(&mut Maintenance::begin(&self.engine), pace)
+    /// Index errors. Disk read errors are counted as damage instead.
+    pub fn scrub(&self, throttle: Throttle<'_>) -> Result<ScrubStats> {
+        scrub::scrub(&mut Maintenance::begin(&self.engine), throttle)
     }
 
     /// Builds a new index from the log, with the same content as the old one. Reads and writes continue
@@ -310,25 +323,25 @@ impl LogStore {
         Maintenance::begin(&self.engine).rebuild(false)
     }
 
-    /// Builds a new index from the readable part of the log and what the old index has of the rest. Accepts
-    /// the loss of everything else: from then on the index counts as complete.
+    /// Builds a new index from the readable part of the log, plus whatever the old index has of the rest.
+    /// Everything else is accepted as lost, and the index counts as complete from then on.
     pub fn rebuild_accepting_loss(&self) -> Result<()> {
         Maintenance::begin(&self.engine).rebuild(true)
     }
 
-    /// Says which segments of the log are missing, or returns `None`. The store has opened without them,
-    /// because its index is complete, but cannot read the chunks in them.
+    /// Describes the missing segments of the log, if any. The store could be opened without them because its
+    /// index is complete, but their chunks are unreadable.
     pub fn missing_segments(&self) -> Option<String> {
         self.engine.segments.describe_missing()
     }
 
-    /// Returns true if a chunk that a scrub has found damaged is neither repaired nor deleted.
+    /// Returns true if any chunk that a scrub found damaged has not been repaired or deleted yet.
     pub fn has_quarantined(&self) -> Result<bool> {
         Ok(!self.engine.keys(&[slot::QUARANTINED], None, 1)?.is_empty())
     }
 
     /// Returns statistics of the store. Reads the whole index.
-    pub fn stats(&self) -> Result<Stats> {
+    pub fn stats(&self) -> Result<StoreStats> {
         stats::stats(&self.engine)
     }
 
@@ -343,8 +356,8 @@ impl LogStore {
         self.engine.appender.sync_stats()
     }
 
-    /// Returns true if the log was deleted or moved while it is in use. Another process may have a store in
-    /// its place by now.
+    /// Returns true if the log was deleted or moved while in use. Another process may now have a store at the
+    /// same path.
     pub fn was_deleted(&self) -> bool {
         self.engine.appender.check_in_place().is_err()
     }
@@ -358,16 +371,16 @@ impl LogStore {
     /// the store does the same, but only logs errors.
     ///
     /// # Errors
-    /// Returns errors of the disk, and `Internal` if the checkpointer panicked.
+    /// Disk errors; `Internal` if the checkpointer panicked.
     pub fn close(&self) -> Result<()> {
         let Some(thread) = self.checkpointer.lock().take() else { return Ok(()) };
-        self.leases().shortage().end();
-        self.engine.work.lock().closing = true;
-        self.engine.work_changed.notify_all();
+        self.leases().shortage().shut_down();
+        self.engine.checkpointer.lock().closing = true;
+        self.engine.checkpointer_changed.notify_all();
         if thread.join().is_err() {
             return Err(Error::internal("checkpoint thread panicked"));
         }
-        self.engine.appender.finish();
+        self.engine.appender.close();
         match self.engine.close() {
             // Acknowledged changes are in the log, so a full disk must not prevent closing.
             Err(error) if error.kind().is_full() => {
@@ -382,15 +395,15 @@ impl LogStore {
 impl Drop for LogStore {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::warn!(%error, "store not closed properly; the next start replays the log");
+            tracing::warn!(%error, "store not closed cleanly; the next start replays the log");
         }
     }
 }
 
 impl ChunkStore for LogStore {
     fn get(&self, id: &ChunkId) -> Result<Bytes> {
-        self.copy.iter().try_for_each(|copy| copy.await_chunk(id))?;
-        self.engine.chunk(id)
+        self.backup.iter().try_for_each(|backup| backup.wait_for_chunk(id))?;
+        self.engine.get_chunk(id)
     }
 
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {
@@ -399,35 +412,35 @@ impl ChunkStore for LogStore {
 
     fn prefetch(&self, ids: &[ChunkId]) {
         self.engine.prefetch(ids);
-        self.copy.iter().for_each(|copy| copy.prefetch(ids));
+        self.backup.iter().for_each(|backup| backup.prefetch(ids));
     }
 
-    fn has_evicted(&self) -> bool {
-        self.copy.as_ref().is_some_and(LogCopy::has_evicted)
+    fn has_offloaded(&self) -> bool {
+        self.backup.as_ref().is_some_and(LogBackup::has_offloaded)
     }
 
-    fn fetch(&self, ids: &[ChunkId], then: Fetched) -> Option<Fetched> {
-        match &self.copy {
-            Some(copy) => copy.fetch(ids, then),
-            None => Some(then),
+    fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
+        match &self.backup {
+            Some(backup) => backup.fetch(ids, on_done),
+            None => Some(on_done),
         }
     }
 
-    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
+    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         let len = body.len() as u64;
-        self.copy.iter().try_for_each(|copy| copy.admit(len))?;
+        self.backup.iter().try_for_each(|backup| backup.admit(len))?;
         let put = || self.engine.put_chunk(lease, id, body);
-        let put = if lease.waits_for_space() { self.with_collections(len, put) } else { put() }?;
-        lease.count(len);
+        let put = if lease.waits_for_space() { self.retry_after_gc(len, put) } else { put() }?;
+        lease.add_bytes(len);
         Ok(put)
     }
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
         let len: u64 = chunks.iter().map(|(_, body)| body.len() as u64).sum();
-        self.copy.iter().try_for_each(|copy| copy.admit(len))?;
+        self.backup.iter().try_for_each(|backup| backup.admit(len))?;
         let put = || self.engine.put_chunks(lease, chunks);
-        let put = if lease.waits_for_space() { self.with_collections(len, put) } else { put() };
-        put.map(|()| lease.count(len))
+        let put = if lease.waits_for_space() { self.retry_after_gc(len, put) } else { put() };
+        put.map(|()| lease.add_bytes(len))
     }
 
     fn repair(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
@@ -468,18 +481,18 @@ impl ChunkStore for LogStore {
     }
 
     fn check_space(&self, len: u64) -> Result<()> {
-        self.with_collections(len, || must_fit(len, self.free_bytes()?))
+        self.retry_after_gc(len, || check_fits(len, self.free_bytes()?))
     }
 }
 
-/// Recovers the store in `disk`, which the caller has locked, and saves its index if that was rebuilt.
+/// Recovers the store in `disk`, which the caller has locked, and persists the index if it was rebuilt.
 fn open_engine(
     disk: Disk,
     settings: LogSettings,
-    parts: &LogParts,
-    copy: Option<Arc<CopiedLog>>,
+    deps: &LogDeps,
+    backup: Option<Arc<RemoteLog>>,
 ) -> Result<Engine> {
-    let engine = recover::recover(disk, settings, parts, copy)?;
+    let engine = recover::recover(disk, settings, deps, backup)?;
     match engine.rebuilt.then(|| engine.checkpoint()) {
         // A full disk must not prevent opening. The next start rebuilds the index again.
         Some(Err(error)) if error.kind().is_full() => tracing::warn!(%error, "rebuilt index not saved"),
@@ -488,8 +501,8 @@ fn open_engine(
     Ok(engine)
 }
 
-/// Keeps the `count` least items, in any order.
-fn keep_first<T: Ord>(items: &mut Vec<T>, count: usize) {
+/// Keeps the `count` smallest items, in no particular order.
+fn keep_smallest<T: Ord>(items: &mut Vec<T>, count: usize) {
     if items.len() > count {
         items.select_nth_unstable(count);
         items.truncate(count);

@@ -1,8 +1,9 @@
-//! Reserved disk space, so that a store on a full disk can still be opened, cleaned up and closed.
+//! Reserves disk space so that a store on a full disk can still be opened, cleaned up and closed.
 //!
-//! Chunks are refused while some space is still free. But other programs can fill the disk completely, so a
-//! file named `reserve` occupies some more. Changes and garbage collection may use half of it, so that users
-//! can delete files and the space can be freed. The other half is for opening and checkpoints.
+//! Chunks are rejected while some space is still free. Other applications can still fill the disk completely,
+//! so a file named `reserve` holds additional space. Catalog writes and garbage collection may use half of
+//! it, which lets users delete files and reclaim the space. The other half is for opening the store and for
+//! checkpoints.
 
 use super::disk::Disk;
 use super::format::position::LogPosition;
@@ -13,51 +14,58 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-const NAME: &str = "reserve";
-/// At most the size of the file system divided by this is kept free.
-const SHARE_OF_DISK: u64 = 8;
-/// The number of measurements of the free space for changes while the log grows by the size that is kept
-/// free.
-const MEASUREMENTS: u64 = 32;
-/// The number of measurements of the free space for chunks while they take the size that is kept free.
-const CHUNK_MEASUREMENTS: u64 = 8;
-/// The file has the size that is kept free, divided by this.
-const SHARE_OF_FILE: u64 = 2;
+const FILE_NAME: &str = "reserve";
+/// The space kept free is capped at the file system size divided by this.
+const DISK_DIVISOR: u64 = 8;
+/// How many times free space is measured for catalog writes while the log grows by the reserve size.
+const CATALOG_CHECKS_PER_RESERVE: u64 = 32;
+/// How many times free space is measured for chunk writes while they add up to the reserve size.
+const CHUNK_CHECKS_PER_RESERVE: u64 = 8;
+/// The size of the reserve file is the reserve size divided by this.
+const FILE_DIVISOR: u64 = 2;
 
 /// The basis on which [`Reserve::check`] decided that a chunk fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SpaceCheck {
-    /// By the last measurement of the free space.
+    /// Estimated from the last measurement of free space.
     Estimated,
-    /// By a new measurement of the free space.
+    /// Confirmed by a new measurement of free space.
     Measured,
 }
 
 /// The reserved space of a store.
 pub(crate) struct Reserve {
     disk: Arc<Disk>,
-    /// The space that changes and checkpoints need: the size of the file follows from it.
-    bytes: u64,
-    /// Free space that chunks must leave.
-    free_min_bytes: u64,
+    /// The reserve size: the space that catalog writes and checkpoints need. It determines the size of the
+    /// file.
+    reserve_bytes: u64,
+    /// The free space that must remain after a chunk is written.
+    min_free_bytes: u64,
     /// Bytes that may be appended before the free space is measured again.
-    unchecked: AtomicU64,
-    /// The last measurement of [`Reserve::room`]: the end of the log and the space in bytes.
-    measured: Mutex<Option<(LogPosition, u64)>>,
+    bytes_until_check: AtomicU64,
+    /// The last measurement of [`Reserve::usable_bytes`]: the end of the log and the space in bytes.
+    last_measurement: Mutex<Option<(LogPosition, u64)>>,
 }
 
 impl Reserve {
-    /// Computes the size of the reserve. Deletes the file if too little space is free to open the store.
+    /// Computes the size of the reserve. Deletes the reserve file if too little space is free to open the
+    /// store.
     pub(crate) fn open(disk: Arc<Disk>, settings: &LogSettings) -> Result<Self> {
         let (free, size) = disk.free_bytes()?;
-        let max_bytes = size / SHARE_OF_DISK;
-        let bytes = settings.reserve_bytes.min(max_bytes);
+        let max_bytes = size / DISK_DIVISOR;
+        let reserve_bytes = settings.reserve_bytes.min(max_bytes);
         // Compaction moves the live records of a segment before it deletes the segment. Without this space, a
         // full disk whose segments are all half full would stay full.
-        let free_min_bytes = bytes.max(settings.segment_bytes.into()).min(max_bytes);
-        let unchecked = AtomicU64::new(0);
-        let reserve = Self { disk, bytes, free_min_bytes, unchecked, measured: Mutex::new(None) };
-        if free < bytes / SHARE_OF_FILE {
+        let min_free_bytes = reserve_bytes.max(settings.segment_bytes.into()).min(max_bytes);
+        let bytes_until_check = AtomicU64::new(0);
+        let reserve = Self {
+            disk,
+            reserve_bytes,
+            min_free_bytes,
+            bytes_until_check,
+            last_measurement: Mutex::new(None),
+        };
+        if free < reserve_bytes / FILE_DIVISOR {
             reserve.release();
         }
         Ok(reserve)
@@ -68,73 +76,74 @@ impl Reserve {
     /// # Errors
     /// `NoSpace` if the disk is nearly full, and errors of statvfs(2).
     pub(crate) fn check(&self, len: u64) -> Result<SpaceCheck> {
-        let spend = |left: u64| left.checked_sub(len);
-        if self.unchecked.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok() {
+        let spend = |remaining: u64| remaining.checked_sub(len);
+        if self.bytes_until_check.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok() {
             return Ok(SpaceCheck::Estimated);
         }
         let (free, _) = self.disk.free_bytes()?;
-        if free < self.free_min_bytes + len {
+        if free < self.min_free_bytes + len {
             tracing::debug!(store = %self.disk.root().display(), free, "disk full");
-            return Err(full(free));
+            return Err(disk_full_error(free));
         }
-        self.unchecked.store(self.bytes / CHUNK_MEASUREMENTS, Ordering::Relaxed);
+        self.bytes_until_check.store(self.reserve_bytes / CHUNK_CHECKS_PER_RESERVE, Ordering::Relaxed);
         Ok(SpaceCheck::Measured)
     }
 
     /// Returns the error for a chunk that did not fit although [`Reserve::check`] accepted it, because
     /// another program took the space. The next check measures the free space again.
-    pub(crate) fn refused(&self, error: Error) -> Error {
-        self.unchecked.store(0, Ordering::Relaxed);
+    pub(crate) fn on_disk_full(&self, error: Error) -> Error {
+        self.bytes_until_check.store(0, Ordering::Relaxed);
         match self.disk.free_bytes() {
-            Ok((free, _)) => full(free).with_source(error),
+            Ok((free, _)) => disk_full_error(free).with_source(error),
             Err(_) => error,
         }
     }
 
     /// Returns how many bytes of chunks [`Reserve::check`] still accepts.
     pub(crate) fn available_bytes(&self) -> Result<u64> {
-        Ok(self.disk.free_bytes()?.0.saturating_sub(self.free_min_bytes))
+        Ok(self.disk.free_bytes()?.0.saturating_sub(self.min_free_bytes))
     }
 
     /// Returns how many bytes have to be freed before [`Reserve::check`] accepts `len` more bytes of chunks.
-    pub(crate) fn lacking_bytes(&self, len: u64) -> Result<u64> {
+    pub(crate) fn shortfall(&self, len: u64) -> Result<u64> {
         // Freed space first fills the reserve file, if that is too short.
-        let needed = self.free_min_bytes + self.bytes / SHARE_OF_FILE + len;
+        let needed = self.min_free_bytes + self.reserve_bytes / FILE_DIVISOR + len;
         Ok(needed.saturating_sub(self.disk.free_bytes()?.0 + self.file_bytes()))
     }
 
     /// Returns the space in bytes that a compaction can use for the records that it moves.
     pub(crate) fn bytes_for_moves(&self) -> Result<u64> {
-        let releasable = self.file_bytes().saturating_sub(self.kept_for_collections());
+        let releasable = self.file_bytes().saturating_sub(self.gc_reserve_bytes());
         Ok(self.disk.free_bytes()?.0 + releasable)
     }
 
-    /// Returns the space in bytes that changes must leave to garbage collection: half of the file.
-    pub(crate) fn kept_for_collections(&self) -> u64 {
-        self.bytes / SHARE_OF_FILE / 2
+    /// Returns the space in bytes that catalog writes must leave for garbage collection, which is half the
+    /// size of the reserve file.
+    pub(crate) fn gc_reserve_bytes(&self) -> u64 {
+        self.reserve_bytes / FILE_DIVISOR / 2
     }
 
-    /// Returns the approximate space in bytes that is free or occupied by the file, for a log that ends at
-    /// `end`.
-    pub(crate) fn room(&self, end: LogPosition) -> Result<u64> {
-        let mut measured = self.measured.lock();
-        if let Some((at, room)) = *measured {
+    /// Returns the approximate space in bytes that is either free or occupied by the reserve file. `end` is
+    /// the current end of the log, which is used to estimate the space consumed since the last measurement.
+    pub(crate) fn usable_bytes(&self, end: LogPosition) -> Result<u64> {
+        let mut last_measurement = self.last_measurement.lock();
+        if let Some((at, usable_bytes)) = *last_measurement {
             let appended = end.0.saturating_sub(at.0);
-            if appended <= self.bytes / MEASUREMENTS {
-                return Ok(room.saturating_sub(appended));
+            if appended <= self.reserve_bytes / CATALOG_CHECKS_PER_RESERVE {
+                return Ok(usable_bytes.saturating_sub(appended));
             }
         }
-        let room = self.disk.free_bytes()?.0 + self.file_bytes();
-        *measured = Some((end, room));
-        Ok(room)
+        let usable_bytes = self.disk.free_bytes()?.0 + self.file_bytes();
+        *last_measurement = Some((end, usable_bytes));
+        Ok(usable_bytes)
     }
 
-    /// Makes the next [`Reserve::room`] measure the free space again.
-    pub(crate) fn measure_again(&self) {
-        *self.measured.lock() = None;
+    /// Makes the next [`Reserve::usable_bytes`] measure the free space again.
+    pub(crate) fn invalidate_measurement(&self) {
+        *self.last_measurement.lock() = None;
     }
 
-    /// Runs `append`. If the disk is full, releases half of the file and runs it once more.
+    /// Runs `append`. If the disk is full, releases half of the reserve file and retries once.
     pub(crate) fn with_reserve<T>(&self, mut append: impl FnMut() -> Result<T>) -> Result<T> {
         match append() {
             Err(error) if error.kind().is_full() && self.release_half() => append(),
@@ -142,65 +151,65 @@ impl Reserve {
         }
     }
 
-    /// Releases half of the file. Returns true if the file was complete.
+    /// Truncates the file to half its full size. Returns true if that freed any space.
     fn release_half(&self) -> bool {
-        let half = self.kept_for_collections();
+        let half = self.gc_reserve_bytes();
         let release = || {
             let file = std::fs::File::options()
                 .write(true)
                 .custom_flags(libc::O_NOFOLLOW)
-                .open(self.disk.path(NAME))?;
-            let whole = file.metadata()?.len() > half;
-            if whole {
+                .open(self.disk.path(FILE_NAME))?;
+            let is_larger = file.metadata()?.len() > half;
+            if is_larger {
                 file.set_len(half)?;
             }
-            Ok::<bool, std::io::Error>(whole)
+            Ok::<bool, std::io::Error>(is_larger)
         };
         release().unwrap_or(false)
     }
 
     /// Returns the length of the file in bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
-        std::fs::metadata(self.disk.path(NAME)).map_or(0, |file| file.len())
+        std::fs::metadata(self.disk.path(FILE_NAME)).map_or(0, |file| file.len())
     }
 
-    /// Deletes the file. Returns true if it existed.
+    /// Deletes the reserve file. Returns true if it existed.
     pub(crate) fn release(&self) -> bool {
-        let there = std::fs::remove_file(self.disk.path(NAME)).is_ok();
-        if there {
+        let existed = std::fs::remove_file(self.disk.path(FILE_NAME)).is_ok();
+        if existed {
             tracing::warn!("disk full; reserve released");
         }
-        there
+        existed
     }
 
     /// Restores the file to its full size if there is enough space. If the file was deleted for a checkpoint
-    /// and the disk is still full, reserves the space that the checkpoint left.
-    pub(crate) fn renew(&self) {
-        self.measure_again();
+    /// and the disk is still full, reserves whatever space is left.
+    pub(crate) fn replenish(&self) {
+        self.invalidate_measurement();
         let Ok((free, _)) = self.disk.free_bytes() else { return };
-        let have = self.file_bytes();
-        let whole = self.bytes / SHARE_OF_FILE;
-        let room = free + have > self.bytes + whole;
-        if have == whole || (have > 0 && !room) {
+        let current_size = self.file_bytes();
+        let full_size = self.reserve_bytes / FILE_DIVISOR;
+        let has_space = free + current_size > self.reserve_bytes + full_size;
+        if current_size == full_size || (current_size > 0 && !has_space) {
             return;
         }
-        let wanted = whole.min(free + have);
+        let wanted = full_size.min(free + current_size);
         let mut options = std::fs::File::options();
         options.write(true).create(true).truncate(true).custom_flags(libc::O_NOFOLLOW);
-        let made = options.open(self.disk.path(NAME)).and_then(|file| {
+        let allocated = options.open(self.disk.path(FILE_NAME)).and_then(|file| {
             let flags = rustix::fs::FallocateFlags::empty();
             rustix::fs::fallocate(file, flags, 0, wanted).map_err(Into::into)
         });
-        if let Err(error) = made {
-            // Some file systems do not support fallocate(2). An empty file would pretend that there is a
-            // reserve.
+        if let Err(error) = allocated {
+            // Some file systems do not support fallocate(2). Delete the empty file so that it is not mistaken
+            // for a reserve.
             tracing::debug!(%error, "cannot allocate the reserve");
             self.release();
         }
     }
 }
 
-/// Returns the error of a disk with `free` bytes.
-fn full(free: u64) -> Error {
+/// Returns the error for a full disk with only `free` bytes left.
+fn disk_full_error(free: u64) -> Error {
     Error::new(ErrorKind::NoSpace, format!("the drive's disk has only {free} bytes free"))
 }

@@ -1,5 +1,5 @@
-//! Settings of a store, and the dependencies that the program must provide. A server uses the defaults,
-//! and a device the settings of `larder_sync::evictor::log_settings`.
+//! A store's settings, and the dependencies that the application must provide. Servers use the defaults, and
+//! devices use `larder_sync::evictor::log_settings`.
 
 use super::io_trace::IoTrace;
 use std::sync::Arc;
@@ -13,31 +13,31 @@ pub struct LogSettings {
     /// Memory size of the memtable that triggers a checkpoint, in bytes. A second memtable of this size takes
     /// writes during the checkpoint.
     pub memtable_bytes: usize,
-    /// Growth of the log that triggers a checkpoint, in bytes. It bounds how much a start has to replay.
+    /// The log growth in bytes that triggers a checkpoint. It bounds how much has to be replayed at startup.
     pub checkpoint_log_bytes: u64,
     /// Time after which a checkpoint is due, in nanoseconds. See [`super::LogStore::checkpoint_if_due`].
-    pub checkpoint_ns: i64,
+    pub checkpoint_interval_ns: i64,
     /// Maximum size of the block cache of the index in bytes.
     pub index_cache_bytes: u64,
-    /// Free disk space below which chunks are refused, in bytes; at least a segment, and at most an eighth of
-    /// the file system. Deletions and garbage collection need some space, too.
+    /// The free disk space in bytes below which chunks are rejected, leaving room for deletions and garbage
+    /// collection. The effective value is at least one segment and at most an eighth of the file system.
     pub reserve_bytes: u64,
-    /// True if a server has the content of the store, too, except for local changes that were not sent yet.
+    /// True if the store is a cache: a server also has its content, except for unsent local changes.
     pub is_cache: bool,
 }
 
-/// On a small file system, a segment takes at most the size of the file system divided by this, but at least
-/// [`SEGMENT_MIN_BYTES`].
-const SEGMENT_SHARE_OF_DISK: u64 = 16;
+/// On a small file system, the segment size is limited to the size of the file system divided by this, but
+/// never to less than [`MIN_SEGMENT_BYTES`].
+const SEGMENT_DISK_DIVISOR: u64 = 16;
 /// The minimum segment size on a small file system. Shorter segments would cost too many open files.
-const SEGMENT_MIN_BYTES: u64 = 4 << 20;
+const MIN_SEGMENT_BYTES: u64 = 4 << 20;
 
 impl LogSettings {
     /// Returns these settings, adapted to a file system of `disk_bytes`.
-    pub(crate) fn on_disk_of(self, disk_bytes: u64) -> Self {
-        let fitting = (disk_bytes / SEGMENT_SHARE_OF_DISK).max(SEGMENT_MIN_BYTES);
-        let fitting = u32::try_from(fitting).unwrap_or(u32::MAX);
-        Self { segment_bytes: self.segment_bytes.min(fitting), ..self }
+    pub(crate) fn for_disk_size(self, disk_bytes: u64) -> Self {
+        let max_bytes = (disk_bytes / SEGMENT_DISK_DIVISOR).max(MIN_SEGMENT_BYTES);
+        let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);
+        Self { segment_bytes: self.segment_bytes.min(max_bytes), ..self }
     }
 }
 
@@ -47,7 +47,7 @@ impl Default for LogSettings {
             segment_bytes: 256 << 20,
             memtable_bytes: 24 << 20,
             checkpoint_log_bytes: 2 << 30,
-            checkpoint_ns: 300_000_000_000,
+            checkpoint_interval_ns: 300_000_000_000,
             index_cache_bytes: 64 << 20,
             reserve_bytes: 64 << 20,
             is_cache: false,
@@ -55,17 +55,16 @@ impl Default for LogSettings {
     }
 }
 
-/// Dependencies that the program provides to a store.
+/// Dependencies that the application provides to a store.
 #[derive(Clone)]
-pub struct LogParts {
-    /// Identifies the boot of the machine (Linux: /proc/sys/kernel/random/boot_id). During one boot no write
-    /// is lost. If it is empty, each start is as careful as after a power cut.
+pub struct LogDeps {
+    /// The machine's boot id (`/proc/sys/kernel/random/boot_id` on Linux). Unsynced writes cannot be lost
+    /// within one boot. If this is empty, every startup recovers as if power had been lost.
     pub boot_id: String,
     /// Fills the buffer with random bytes.
     pub random: fn(&mut [u8]),
-    /// The key of the encryption at rest, or `None`. It is chosen when the store is created and cannot
-    /// change.
+    /// The key for encryption at rest, if any. It is set when the store is created and cannot be changed.
     pub key: Option<[u8; 32]>,
-    /// Records or fails file operations in tests.
+    /// Records file operations and injects faults, for tests.
     pub trace: Option<Arc<IoTrace>>,
 }

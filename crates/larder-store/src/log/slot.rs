@@ -20,9 +20,9 @@ pub(crate) const QUARANTINED: u8 = b'q';
 const INLINE: u8 = 0;
 const POINTER: u8 = 1;
 const LOCATION: u8 = 2;
-const SEALED: u8 = 3;
+const ENCRYPTED: u8 = 3;
 
-/// The position of a record, with what is needed to read it.
+/// The position of a record, with the lengths and flags needed to read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordLocation {
     /// Position of the header.
@@ -74,7 +74,7 @@ pub(crate) enum Slot<'a> {
     /// The value.
     Inline(&'a [u8]),
     /// The encrypted value.
-    Sealed(&'a [u8]),
+    Encrypted(&'a [u8]),
     /// The location of the META record whose only edit is the value.
     Pointer(RecordLocation),
     /// The location of the CHUNK record.
@@ -89,9 +89,9 @@ impl<'a> Slot<'a> {
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self> {
         match bytes.split_first() {
             Some((&INLINE, value)) => Ok(Slot::Inline(value)),
-            Some((&SEALED, value)) => Ok(Slot::Sealed(value)),
-            Some((&POINTER, rest)) => location(rest).map(Slot::Pointer),
-            Some((&LOCATION, rest)) => location(rest).map(Slot::Chunk),
+            Some((&ENCRYPTED, value)) => Ok(Slot::Encrypted(value)),
+            Some((&POINTER, rest)) => decode_location(rest).map(Slot::Pointer),
+            Some((&LOCATION, rest)) => decode_location(rest).map(Slot::Chunk),
             _ => Err(Error::corrupt("index entry has an unknown format")),
         }
     }
@@ -99,8 +99,8 @@ impl<'a> Slot<'a> {
     /// Returns the location of the chunk, or `None` if this is the slot of a value.
     pub(crate) fn chunk(self) -> Option<RecordLocation> {
         match self {
-            Slot::Chunk(location) => Some(location),
-            Slot::Inline(_) | Slot::Sealed(_) | Slot::Pointer(_) => None,
+            Slot::Chunk(record_location) => Some(record_location),
+            Slot::Inline(_) | Slot::Encrypted(_) | Slot::Pointer(_) => None,
         }
     }
 }
@@ -110,15 +110,15 @@ pub(crate) fn inline(value: &[u8]) -> Vec<u8> {
     [&[INLINE], value].concat()
 }
 
-/// Returns the value in the slot of a short value, in the same memory.
+/// Extracts the value from an inline slot, reusing the allocation.
 pub(crate) fn into_inline(mut slot: Vec<u8>) -> Vec<u8> {
     slot.remove(0);
     slot
 }
 
 /// Encodes the slot of a short, encrypted value.
-pub(crate) fn sealed(value: &[u8]) -> Vec<u8> {
-    [&[SEALED], value].concat()
+pub(crate) fn encrypted(value: &[u8]) -> Vec<u8> {
+    [&[ENCRYPTED], value].concat()
 }
 
 /// Returns the index key of a chunk.
@@ -135,13 +135,14 @@ pub(crate) fn quarantine_key(id: &ChunkId) -> Vec<u8> {
 ///
 /// # Errors
 /// `Corrupt` if the key has the wrong length.
-pub(crate) fn chunk_of(key: &[u8]) -> Result<ChunkId> {
+pub(crate) fn parse_chunk_key(key: &[u8]) -> Result<ChunkId> {
     let id = key.get(1..).and_then(|id| id.try_into().ok());
-    id.map(ChunkId).ok_or_else(|| Error::corrupt("invalid index key of a chunk"))
+    id.map(ChunkId).ok_or_else(|| Error::corrupt("invalid chunk key in the index"))
 }
 
-fn location(bytes: &[u8]) -> Result<RecordLocation> {
-    let bytes: &[u8; 17] = bytes.try_into().map_err(|_| Error::corrupt("invalid index entry of a record"))?;
+fn decode_location(bytes: &[u8]) -> Result<RecordLocation> {
+    let bytes: &[u8; 17] =
+        bytes.try_into().map_err(|_| Error::corrupt("invalid record location in the index"))?;
     let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the range has 4 bytes"));
     let position = u64::from_le_bytes(bytes[..8].try_into().expect("the range has 8 bytes"));
     Ok(RecordLocation {
@@ -157,11 +158,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_golden() {
-        let place = RecordLocation { position: LogPosition::new(2, 64), stored_len: 5, raw_len: 9, flags: 3 };
-        assert_eq!(place.chunk_slot(), [2, 64, 0, 0, 0, 2, 0, 0, 0, 5, 0, 0, 0, 9, 0, 0, 0, 3]);
-        assert_eq!(Slot::decode(&place.chunk_slot()).expect("the slot is valid"), Slot::Chunk(place));
-        assert_eq!(Slot::decode(&place.pointer_slot()).expect("the slot is valid"), Slot::Pointer(place));
+    fn slot_encoding_is_stable() {
+        let at = RecordLocation { position: LogPosition::new(2, 64), stored_len: 5, raw_len: 9, flags: 3 };
+        assert_eq!(at.chunk_slot(), [2, 64, 0, 0, 0, 2, 0, 0, 0, 5, 0, 0, 0, 9, 0, 0, 0, 3]);
+        assert_eq!(Slot::decode(&at.chunk_slot()).expect("the slot is valid"), Slot::Chunk(at));
+        assert_eq!(Slot::decode(&at.pointer_slot()).expect("the slot is valid"), Slot::Pointer(at));
         assert_eq!(Slot::decode(&inline(b"x")).expect("the slot is valid"), Slot::Inline(b"x"));
         assert!(Slot::decode(&[2, 1]).is_err() && Slot::decode(&[]).is_err() && Slot::decode(&[9]).is_err());
     }

@@ -1,5 +1,5 @@
-//! Statistics of an open store and of its maintenance. Each call reads the whole index, so no request of a
-//! client should need them.
+//! Statistics about an open store and its maintenance. Computing them scans the whole index, so client
+//! requests should not depend on them.
 
 use super::appender::SyncStats;
 use super::engine::Engine;
@@ -14,18 +14,18 @@ pub struct SegmentStats {
     pub number: u32,
     /// Length in bytes.
     pub bytes: u64,
-    /// Bytes of it in chunk records that the index points to.
+    /// The bytes taken by chunk records that the index points to.
     pub chunk_bytes: u64,
 }
 
 /// Statistics of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct StoreStats {
     /// Number of chunks.
     pub chunks: u64,
-    /// Total length of the plain chunks in bytes.
+    /// The total uncompressed size of the chunks in bytes.
     pub plain_bytes: u64,
-    /// Bytes that they take in the log.
+    /// The bytes that the chunks occupy in the log.
     pub stored_bytes: u64,
     /// Number of chunks that are still quarantined.
     pub quarantined: u64,
@@ -41,7 +41,7 @@ pub struct Stats {
     pub syncs: SyncStats,
 }
 
-/// The result of a collection.
+/// The result of a garbage collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GcStats {
     /// Number of deleted chunks.
@@ -54,12 +54,12 @@ pub struct GcStats {
     pub segment_bytes: u64,
     /// Bytes of live records that were moved out of them.
     pub moved_bytes: u64,
-    /// Number of manifest pages that could not be read. If there are any, no chunk is deleted, because such a
-    /// page may list it.
-    pub unread_pages: u64,
-    /// Number of bytes that have to become free before more can be compacted; 0 if nothing waits for that.
-    /// Only a garbage collection determines it, not an eviction.
-    pub lacking_bytes: u64,
+    /// Number of manifest pages that could not be read. If there are any, no chunks are deleted, because an
+    /// unreadable page could list any chunk.
+    pub unreadable_pages: u64,
+    /// The additional free space in bytes needed for compaction to continue, or 0 if it is not blocked on
+    /// space. Set only by garbage collection, not by eviction.
+    pub shortfall_bytes: u64,
 }
 
 impl GcStats {
@@ -76,49 +76,49 @@ pub struct ScrubStats {
     pub chunks: u64,
     /// Number of bytes read.
     pub bytes: u64,
-    /// Chunks that are damaged or that the disk cannot read, also if an earlier scrub has found them. Putting
-    /// one again repairs it, and so does a later scrub that can read it.
+    /// Chunks that are damaged or unreadable, including those found by earlier scrubs. A chunk is repaired by
+    /// putting it again, or by a later scrub that can read it.
     pub damaged: Vec<ChunkId>,
-    /// Number of chunks that could not be checked because of a problem of this machine, such as too many open
-    /// files.
+    /// Number of chunks that could not be checked because of a problem with this machine rather than the
+    /// data, such as too many open files.
     pub unreadable: u64,
-    /// Number of other damaged records.
+    /// Number of damaged headers and META records. Damaged chunk bodies are listed in `damaged` instead.
     pub damaged_records: u64,
     /// Number of index entries that only damaged records contained, and that were appended again from the
     /// index.
-    pub restated: u64,
-    /// Number of index entries that only damaged records contained, and that could not be recovered. If
-    /// nothing could be, this is at least the number of these records.
+    pub recovered: u64,
+    /// The number of index entries that existed only in damaged records and could not be recovered. If
+    /// recovery failed entirely, this is at least the number of damaged records.
     pub lost: u64,
-    /// Says which segments are missing; `None` if nothing was lost with them. Their chunks count as damaged,
-    /// and their metadata like that of damaged records.
+    /// A description of the missing segments, or `None` if nothing was lost with them. Their chunks count as
+    /// damaged, and their metadata is treated like that of damaged records.
     pub missing_segments: Option<String>,
 }
 
 /// Counts the contents of the store. Reads the whole index.
-pub(crate) fn stats(engine: &Engine) -> Result<Stats> {
-    let mut stats = Stats { syncs: engine.appender.sync_stats(), ..Stats::default() };
-    let mut used: BTreeMap<u32, u64> = BTreeMap::new();
-    engine.each_slot(&[CHUNK], |_, slot| {
+pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
+    let mut stats = StoreStats { syncs: engine.appender.sync_stats(), ..StoreStats::default() };
+    let mut chunk_bytes_by_segment: BTreeMap<u32, u64> = BTreeMap::new();
+    engine.for_each_slot(&[CHUNK], |_, slot| {
         if let Slot::Chunk(location) = Slot::decode(&slot)? {
             let bytes = location.record_bytes();
             stats.chunks += 1;
             stats.plain_bytes += u64::from(location.raw_len);
             stats.stored_bytes += bytes;
-            *used.entry(location.position.segment()).or_default() += bytes;
+            *chunk_bytes_by_segment.entry(location.position.segment()).or_default() += bytes;
         }
         Ok(())
     })?;
-    engine.each_slot(&[QUARANTINED], |_, _| {
+    engine.for_each_slot(&[QUARANTINED], |_, _| {
         stats.quarantined += 1;
         Ok(())
     })?;
     let end = engine.appender.end();
     for number in engine.segments.numbers() {
-        // A compaction may have deleted it since.
+        // Skip the segment if compaction has deleted it since it was listed.
         let Some(bytes) = existing(engine.segments.length(number, end))? else { continue };
         stats.log_bytes += bytes;
-        let chunk_bytes = used.get(&number).copied().unwrap_or(0);
+        let chunk_bytes = chunk_bytes_by_segment.get(&number).copied().unwrap_or(0);
         stats.segments.push(SegmentStats { number, bytes, chunk_bytes });
     }
     stats.memtable_bytes = engine.tables.read().all().map(|table| table.bytes() as u64).sum();
@@ -130,7 +130,7 @@ pub(crate) fn stats(engine: &Engine) -> Result<Stats> {
 /// history of their indexes.
 pub(crate) fn digest(engine: &Engine) -> Result<[u8; 32]> {
     let mut hasher = blake3::Hasher::new();
-    engine.each_slot(&[], |key, slot| {
+    engine.for_each_slot(&[], |key, slot| {
         hasher.update(&(key.len() as u32).to_le_bytes()).update(&key);
         hasher.update(&(slot.len() as u32).to_le_bytes()).update(&slot);
         Ok(())

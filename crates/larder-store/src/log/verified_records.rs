@@ -1,13 +1,14 @@
-//! Remembers which chunk records were written or verified against their chunk ids since the store was opened.
+//! Remembers which chunk records have been written or verified against their ids since the store was opened.
 //!
-//! Hashing with BLAKE3 takes a third of the time of sending a chunk from the page cache, CRC32C a tenth. So a
-//! record that was verified or written before is only checked against its CRC32C, which detects later damage.
+//! When a chunk is served from the page cache, verifying it with BLAKE3 takes a third of the total time,
+//! whereas CRC32C takes only a tenth. A record that was already verified or written is therefore checked only
+//! against its CRC32C, which still detects later damage.
 
 use super::format::position::LogPosition;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of remembered positions, in 512 KiB. A new position replaces the one in its slot. That keeps
-/// nearly all records of 4 GiB of chunks, and two thirds of those of 16 GiB.
+/// The number of slots (512 KiB). A new position overwrites whatever is in its slot. This retains nearly all
+/// records for 4 GiB of chunks, and two thirds of them for 16 GiB.
 const SLOTS: usize = 1 << 16;
 
 /// A direct-mapped table of record positions.
@@ -44,14 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_location_is_never_mistaken_for_another() {
-        let checked = VerifiedRecords::new();
+    fn has_no_false_positives() {
+        let verified = VerifiedRecords::new();
         // 255 records of 1 MiB in each segment.
-        let places =
+        let positions =
             |step: u32| (0..SLOTS as u32).map(move |n| LogPosition::new(1 + n / 255, 64 + n % 255 * step));
-        places((1 << 20) + 64).for_each(|place| checked.insert(place));
-        assert!(places(1 << 20).filter(|place| place.offset() != 64).all(|place| !checked.contains(place)));
-        let kept = places((1 << 20) + 64).filter(|place| checked.contains(*place)).count();
+        positions((1 << 20) + 64).for_each(|at| verified.insert(at));
+        assert!(positions(1 << 20).filter(|at| at.offset() != 64).all(|at| !verified.contains(at)));
+        let kept = positions((1 << 20) + 64).filter(|at| verified.contains(*at)).count();
         assert!(kept > SLOTS / 2, "{kept}");
     }
 }

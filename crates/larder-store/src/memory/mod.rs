@@ -5,7 +5,7 @@ mod projects;
 pub use projects::MemoryProjects;
 
 use crate::catalog::{CatalogChange, Cursor};
-use crate::chunks::{ChunkStore, Lease, Leases, Put};
+use crate::chunks::{ChunkStore, Lease, Leases, PutOutcome};
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ProjectNumber, Result};
@@ -27,9 +27,9 @@ impl MemoryChunks {
         (bodies.len(), bodies.values().map(|body| body.len() as u64).sum())
     }
 
-    /// Deletes every chunk for which `live` returns false and that no lease protects.
-    pub fn sweep(&self, live: impl Fn(&ChunkId) -> bool) {
-        self.bodies.write().retain(|id, _| live(id) || self.leases.holds(id));
+    /// Deletes every chunk for which `is_live` returns false and that no lease protects.
+    pub fn sweep(&self, is_live: impl Fn(&ChunkId) -> bool) {
+        self.bodies.write().retain(|id, _| is_live(id) || self.leases.protects(id));
     }
 
     /// Returns the leases on these chunks.
@@ -50,14 +50,14 @@ impl ChunkStore for MemoryChunks {
 
     fn prefetch(&self, _ids: &[ChunkId]) {}
 
-    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
-        lease.hold(id);
+    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
+        lease.protect(id);
         let mut bodies = self.bodies.write();
         if bodies.contains_key(id) {
-            return Ok(Put::Known);
+            return Ok(PutOutcome::Duplicate);
         }
         bodies.insert(*id, Bytes::copy_from_slice(body));
-        Ok(Put::New { stored_bytes: body.len() as u64 })
+        Ok(PutOutcome::New { stored_bytes: body.len() as u64 })
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
@@ -88,7 +88,7 @@ struct MemoryPairs {
     pairs: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The changes of all projects. A cursor is an index into it.
     feed: Vec<(ProjectNumber, CatalogChange)>,
-    applied: u64,
+    batch_count: u64,
 }
 
 impl Kv for MemoryKv {
@@ -120,8 +120,8 @@ impl Kv for MemoryKv {
             };
         }
         inner.feed.extend(batch.changes.into_iter().map(|change| (project, change)));
-        inner.applied += 1;
-        Ok(inner.applied)
+        inner.batch_count += 1;
+        Ok(inner.batch_count)
     }
 
     fn wait_durable(&self, _position: u64) -> Result<()> {
@@ -129,17 +129,17 @@ impl Kv for MemoryKv {
     }
 
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
-        self.changes_of(ProjectNumber::HOME, after, limit)
+        self.changes_for(ProjectNumber::HOME, after, limit)
     }
 
-    fn changes_of(
+    fn changes_for(
         &self,
         project: ProjectNumber,
         after: &Cursor,
         limit: usize,
     ) -> Result<(Vec<CatalogChange>, Cursor)> {
         let inner = self.0.read();
-        let malformed = |_| Error::invalid("malformed cursor of the change feed");
+        let malformed = |_| Error::invalid("malformed change feed cursor");
         let from = match after.0.as_slice() {
             [] => 0,
             bytes => bytes.try_into().map(u64::from_be_bytes).map_err(malformed)? as usize,
@@ -148,19 +148,19 @@ impl Kv for MemoryKv {
             inner.feed.get(from..).ok_or_else(|| Error::conflict("cursor belongs to another store"))?;
         let mut changes = Vec::new();
         let mut read = 0;
-        for (of, change) in rest {
+        for (change_project, change) in rest {
             if changes.len() == limit {
                 break;
             }
             read += 1;
-            if *of == project {
+            if *change_project == project {
                 changes.push(change.clone());
             }
         }
         Ok((changes, Cursor(((from + read) as u64).to_be_bytes().to_vec())))
     }
 
-    fn now(&self) -> Cursor {
+    fn latest_cursor(&self) -> Cursor {
         Cursor((self.0.read().feed.len() as u64).to_be_bytes().to_vec())
     }
 }

@@ -1,17 +1,17 @@
-//! The projects of a server in memory. `Projects` serves them as it does on a disk, so tests meet the same
-//! rules.
+//! An in-memory project store. It is built on `Projects`, like the on-disk store, so tests are subject to the
+//! same rules.
 
 use super::{MemoryChunks, MemoryKv};
 use crate::catalog::Catalog;
 use crate::chunks::ChunkStore;
-use crate::held_cache::HeldCache;
+use crate::hosted_cache::HostedCache;
 use crate::kv_catalog::KvCatalog;
 use crate::projects::{ProjectStore, Projects};
 use larder_core::{ProjectNumber, Result, Timestamp};
 use std::sync::Arc;
 
-/// The projects of a server in memory. The catalog of `home` is given, so that a test can inject errors into
-/// it. All other projects share an index and a chunk store of their own.
+/// A server's projects, in memory. The caller supplies the catalog of `home`, so that tests can inject errors
+/// into it. All other projects share a separate index.
 pub struct MemoryProjects {
     home: Arc<dyn Catalog>,
     kv: Arc<MemoryKv>,
@@ -24,13 +24,14 @@ impl MemoryProjects {
         let kv = Arc::new(MemoryKv::default());
         let chunks = Arc::new(MemoryChunks::default());
         let leases = chunks.leases().clone();
-        // This catalog only provides the index of the others, and the owner of their roots.
-        let first = KvCatalog::open(kv.clone(), Timestamp(0), (0, 0));
-        let others = first.and_then(|first| Projects::open(Arc::new(first), chunks, leases));
-        Self { home, kv, others: others.expect("an index in memory has no errors") }
+        // This catalog only supplies the shared index and the owner of the other projects' root folders.
+        let placeholder = KvCatalog::open(kv.clone(), Timestamp(0), (0, 0));
+        let others =
+            placeholder.and_then(|placeholder| Projects::open(Arc::new(placeholder), chunks, leases));
+        Self { home, kv, others: others.expect("an in-memory index cannot fail") }
     }
 
-    /// Returns the index of all projects but `home`.
+    /// Returns the index shared by all projects other than `home`.
     pub fn kv(&self) -> &Arc<MemoryKv> {
         &self.kv
     }
@@ -45,19 +46,19 @@ impl ProjectStore for MemoryProjects {
         self.others.chunks(project)
     }
 
-    fn held_cache(&self) -> Arc<HeldCache> {
-        self.others.held_cache()
+    fn hosted_cache(&self) -> Arc<HostedCache> {
+        self.others.hosted_cache()
     }
 
-    fn check_reads(&self, project: ProjectNumber) {
-        self.others.check_reads(project);
+    fn enable_read_checks(&self, project: ProjectNumber) {
+        self.others.enable_read_checks(project);
     }
 
     fn check_complete(&self) -> Result<()> {
         self.others.check_complete()
     }
 
-    fn forget(&self, project: ProjectNumber, limit: usize) -> Result<usize> {
-        self.others.forget(project, limit)
+    fn purge_project(&self, project: ProjectNumber, limit: usize) -> Result<usize> {
+        self.others.purge_project(project, limit)
     }
 }

@@ -1,34 +1,35 @@
-//! The chunks of a server as one project may refer to them. `possession` has the records. `put` must keep the
-//! order of records and chunks that is described there.
+//! One project's view of a server's chunks. The `possession` module records which project possesses which
+//! chunk, and explains the order in which `put` must write those records and the chunks.
 
 use super::possession::Possession;
-use crate::chunks::{ChunkStore, Fetched, Lease, POSSESSED_MAX, Put};
+use crate::chunks::{ChunkStore, FetchCallback, Lease, MAX_POSSESS_CHUNKS, PutOutcome};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ProjectNumber, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// A store in which chunks that only other projects possess look missing. It still returns their bodies: a
-/// reader knows them from a file that it may read. Not so in a project with contents that devices hold
-/// ([`ProjectStore::check_reads`](super::ProjectStore::check_reads)).
+/// A chunk store that reports chunks possessed only by other projects as missing. `get` still returns any
+/// chunk, because readers only learn chunk ids from files they may read. That does not hold in a project with
+/// device-hosted content, where reads are checked too
+/// ([`ProjectStore::enable_read_checks`](super::ProjectStore::enable_read_checks)).
 pub(super) struct ProjectChunks<C> {
     pub(super) project: ProjectNumber,
     pub(super) possession: Arc<Possession<C>>,
 }
 
 impl<C: ChunkStore> ProjectChunks<C> {
-    fn all(&self) -> &C {
+    fn shared(&self) -> &C {
         self.possession.chunks()
     }
 
     /// Records that the project possesses a chunk of `len` bytes, which `lease` protects. Waits for space as
     /// [`ChunkStore::put`] does.
-    fn add(&self, lease: &Lease, id: &ChunkId, len: usize) -> Result<()> {
-        let add = || self.possession.add(self.project, std::slice::from_ref(id));
-        match add() {
+    fn record_possession(&self, lease: &Lease, id: &ChunkId, len: usize) -> Result<()> {
+        let record_possession = || self.possession.add(self.project, std::slice::from_ref(id));
+        match record_possession() {
             Err(error) if error.kind().is_full() && lease.waits_for_space() => {
-                self.all().check_space(len as u64)?;
-                add()
+                self.shared().check_space(len as u64)?;
+                record_possession()
             }
             added => added,
         }
@@ -40,53 +41,53 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         if !self.possession.may_read(self.project, id)? {
             return Err(Error::not_found(format!("chunk {id} is not stored")));
         }
-        self.all().get(id)
+        self.shared().get(id)
     }
 
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {
         let may_read = self.possession.may_read(self.project, id).unwrap_or_default();
-        if may_read { self.all().try_get(id) } else { None }
+        if may_read { self.shared().try_get(id) } else { None }
     }
 
     fn prefetch(&self, ids: &[ChunkId]) {
-        self.all().prefetch(ids);
+        self.shared().prefetch(ids);
     }
 
-    fn has_evicted(&self) -> bool {
-        self.all().has_evicted()
+    fn has_offloaded(&self) -> bool {
+        self.shared().has_offloaded()
     }
 
-    fn fetch(&self, ids: &[ChunkId], then: Fetched) -> Option<Fetched> {
-        self.all().fetch(ids, then)
+    fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
+        self.shared().fetch(ids, on_done)
     }
 
-    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
+    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         if self.project != ProjectNumber::HOME {
-            lease.hold(id);
-            self.add(lease, id, body.len())?;
-            return self.all().put(lease, id, body);
+            lease.protect(id);
+            self.record_possession(lease, id, body.len())?;
+            return self.shared().put(lease, id, body);
         }
-        let put = self.all().put(lease, id, body)?;
-        self.add(lease, id, body.len())?;
-        Ok(put)
+        let outcome = self.shared().put(lease, id, body)?;
+        self.record_possession(lease, id, body.len())?;
+        Ok(outcome)
     }
 
     fn repair(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
         match self.put(lease, id, body)? {
-            Put::New { .. } => Ok(()),
-            Put::Known => self.all().repair(lease, id, body),
+            PutOutcome::New { .. } => Ok(()),
+            PutOutcome::Duplicate => self.shared().repair(lease, id, body),
         }
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
-        let absent = self.all().missing(ids)?;
-        if self.possession.is_all_of(self.project) {
+        let absent = self.shared().missing(ids)?;
+        if self.possession.possesses_all(self.project) {
             return Ok(absent);
         }
         let absent: HashSet<ChunkId> = absent.into_iter().collect();
         let mut missing = Vec::new();
         for id in ids {
-            if absent.contains(id) || !self.possession.has(self.project, id)? {
+            if absent.contains(id) || !self.possession.possesses(self.project, id)? {
                 missing.push(*id);
             }
         }
@@ -94,12 +95,12 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
     }
 
     fn lengths(&self, ids: &[ChunkId]) -> Result<Vec<Option<u64>>> {
-        let mut lengths = self.all().lengths(ids)?;
-        if self.possession.is_all_of(self.project) {
+        let mut lengths = self.shared().lengths(ids)?;
+        if self.possession.possesses_all(self.project) {
             return Ok(lengths);
         }
         for (length, id) in lengths.iter_mut().zip(ids) {
-            if length.is_some() && !self.possession.has(self.project, id)? {
+            if length.is_some() && !self.possession.possesses(self.project, id)? {
                 *length = None;
             }
         }
@@ -107,11 +108,11 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
     }
 
     fn check_index(&self) -> Result<()> {
-        self.all().check_index()
+        self.shared().check_index()
     }
 
     fn sync(&self) -> Result<()> {
-        self.all().sync()
+        self.shared().sync()
     }
 
     fn sync_to(&self, position: u64) -> Result<()> {
@@ -119,25 +120,28 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
     }
 
     fn lease(&self) -> Lease {
-        self.all().lease()
+        self.shared().lease()
     }
 
     fn available_bytes(&self) -> Result<Option<u64>> {
-        self.all().available_bytes()
+        self.shared().available_bytes()
     }
 
     fn check_space(&self, len: u64) -> Result<()> {
-        self.all().check_space(len)
+        self.shared().check_space(len)
     }
 
     fn possess(&self, ids: &[ChunkId]) -> Result<()> {
-        if ids.len() > POSSESSED_MAX {
-            return Err(Error::invalid(format!("{} chunks, at most {POSSESSED_MAX}", ids.len())));
+        if ids.len() > MAX_POSSESS_CHUNKS {
+            return Err(Error::invalid(format!(
+                "too many chunks: {}, at most {MAX_POSSESS_CHUNKS}",
+                ids.len()
+            )));
         }
         self.possession.add(self.project, ids)
     }
 
     fn has_waiting_writer(&self) -> bool {
-        self.all().has_waiting_writer()
+        self.shared().has_waiting_writer()
     }
 }

@@ -1,69 +1,69 @@
-//! The projects of a server: each has a catalog of its own, and all share one store.
+//! A server's projects. Each has its own catalog, and all share one store.
 //!
-//! Nothing here checks permissions, or knows the names and members of projects.
+//! This module does not check permissions, and knows nothing about project names or members.
 
 mod chunks;
-mod listed_chunks;
 mod possession;
+mod possession_repair;
 
 use crate::catalog::{
-    Catalog, CatalogOverview, Commit, Counts, Durability, Expect, HeldContent, Op, RawTable,
+    Catalog, CatalogOverview, Commit, Counts, Durability, Expect, HostedContent, Op, RawTable,
 };
 use crate::chunks::{ChunkStore, Leases};
-use crate::held_cache::HeldCache;
+use crate::hosted_cache::HostedCache;
 use crate::kv::{Kv, WriteBatch};
 use crate::kv_catalog::KvCatalog;
-use crate::kv_catalog::held::HeldKey;
+use crate::kv_catalog::hosted::HostedKey;
 use crate::project_kv::ProjectKv;
 use chunks::ProjectChunks;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, ProjectNumber, Result, Timestamp};
-use listed_chunks::ListedChunks;
 use parking_lot::Mutex;
 use possession::Possession;
+use possession_repair::PossessionRepair;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// The catalogs and chunks of all projects of a server.
 pub trait ProjectStore: Send + Sync {
-    /// Returns the catalog of a project, which is opened once for all callers. A project without a root
-    /// folder gets one at the time `at`, so callers must first make sure that the project exists.
+    /// Returns a project's catalog, which is opened once and shared by all callers. If the project has no
+    /// root folder, one is created with the time `at`, so callers must first check that the project exists.
     fn catalog(&self, project: ProjectNumber, at: Timestamp) -> Result<Arc<dyn Catalog>>;
 
-    /// Returns the chunks as this project may refer to them: [`ChunkStore::missing`] and
-    /// [`ChunkStore::lengths`] know only those that it possesses. It possesses the chunks that were stored
-    /// through this store, and those that [`ChunkStore::possess`] added.
+    /// Returns this project's view of the chunk store, in which [`ChunkStore::missing`] and
+    /// [`ChunkStore::lengths`] see only the chunks that the project possesses. A project possesses the chunks
+    /// stored through this view and those added with [`ChunkStore::possess`].
     fn chunks(&self, project: ProjectNumber) -> Arc<dyn ChunkStore>;
 
-    /// Returns the limit for chunks that are fetched from devices that hold contents of projects.
-    fn held_cache(&self) -> Arc<HeldCache> {
+    /// Returns the cache for chunks fetched from host devices.
+    fn hosted_cache(&self) -> Arc<HostedCache> {
         Arc::default()
     }
 
-    /// Lets [`ProjectStore::chunks`] of this project return only the bodies of chunks that it possesses, from
-    /// now on. Call it before the catalog refers to contents that only devices have: what such a content
-    /// lists may be a chunk of other projects, which its members must not read.
-    fn check_reads(&self, _project: ProjectNumber) {}
+    /// From now on, restricts reads through [`ProjectStore::chunks`] to the chunks that this project
+    /// possesses. Call this before the catalog references device-hosted content, because such content can
+    /// list another project's chunks, which this project's members must not read.
+    fn enable_read_checks(&self, _project: ProjectNumber) {}
 
-    /// Checks that the log lost no record. One that is lost may have restored a project that now seems
-    /// deleted, so call this before a project is deleted for good.
+    /// Checks that the log has not lost any records. Call this before permanently deleting a project, because
+    /// a lost record may have restored a project that now appears deleted.
     ///
     /// # Errors
-    /// `Corrupt` if a record was lost; the message says what to do.
+    /// `Corrupt` if a record was lost. The message explains how to recover.
     fn check_complete(&self) -> Result<()>;
 
-    /// Deletes up to `limit` keys from the catalog of a project that will never be used again, and returns
-    /// how many; 0 means that none is left. Garbage collection then deletes the chunks that no other project
-    /// has.
+    /// Deletes up to `limit` keys from the catalog of a permanently deleted project, and returns how many
+    /// were deleted. A result of 0 means that none are left. Garbage collection then deletes the chunks that
+    /// no other project uses.
     ///
     /// # Errors
-    /// `Denied` for `home`; errors from the index.
-    fn forget(&self, project: ProjectNumber, limit: usize) -> Result<usize>;
+    /// `Denied` for `home`; index errors.
+    fn purge_project(&self, project: ProjectNumber, limit: usize) -> Result<usize>;
 }
 
-/// The open catalogs of projects besides `home`. There are at most as many as projects.
+/// The open catalogs of projects other than `home`, at most one per project.
 type OpenCatalogs = BTreeMap<ProjectNumber, Arc<KvCatalog>>;
 
-/// Counts of a catalog that were wrong, and those that replaced them.
+/// A catalog's counts before and after a correction.
 pub type CorrectedCounts = (Counts, Counts);
 
 /// The projects of a server with the chunk store `C`.
@@ -72,85 +72,90 @@ pub struct Projects<C> {
     possession: Arc<Possession<C>>,
     open: Mutex<OpenCatalogs>,
     /// Projects that are being deleted: nothing may be stored for them any more.
-    forgotten: Mutex<BTreeSet<ProjectNumber>>,
-    held_cache: Arc<HeldCache>,
-    /// The held contents to which no catalog referred during the last garbage collection.
-    unused: Mutex<HashSet<HeldKey>>,
+    deleting: Mutex<BTreeSet<ProjectNumber>>,
+    hosted_cache: Arc<HostedCache>,
+    /// The device-hosted contents that were unreferenced during the last garbage collection.
+    unreferenced: Mutex<HashSet<HostedKey>>,
 }
 
 impl<C: ChunkStore + 'static> Projects<C> {
-    /// Opens the projects beside `home`, whose index has the keys of all of them. `leases` are those of
-    /// `chunks`.
+    /// Opens all projects, given the catalog of `home`, whose index holds the keys of every project. `leases`
+    /// must be the leases of `chunks`.
     pub fn open(home: Arc<KvCatalog>, chunks: Arc<C>, leases: Leases) -> Result<Self> {
         let possession = Arc::new(Possession::open(home.kv().clone(), chunks, leases)?);
-        if HeldContent::is_any(&*home)? {
-            possession.check_reads(ProjectNumber::HOME);
+        if HostedContent::any_exists(&*home)? {
+            possession.enable_read_checks(ProjectNumber::HOME);
         }
         Ok(Self {
             home,
             possession,
             open: Mutex::default(),
-            forgotten: Mutex::default(),
-            held_cache: Arc::default(),
-            unused: Mutex::default(),
+            deleting: Mutex::default(),
+            hosted_cache: Arc::default(),
+            unreferenced: Mutex::default(),
         })
     }
 
-    /// Marks the chunks of all projects for garbage collection, as [`KvCatalog::mark`] does. If damage has
-    /// deleted the records that a project possesses the chunks of its contents, records them again.
+    /// Marks the chunks of all projects for garbage collection, like [`KvCatalog::mark`]. Also recreates any
+    /// possession records that were lost to damage.
     ///
     /// # Errors
-    /// Returns the errors of [`KvCatalog::mark`].
-    pub fn mark(&self, mut live: impl FnMut(&ChunkId)) -> Result<u64> {
-        let mut listed = ListedChunks::new(&self.possession);
-        let is_new = |key: &HeldKey| {
+    /// Same as [`KvCatalog::mark`].
+    pub fn mark(&self, mut mark_live: impl FnMut(&ChunkId)) -> Result<u64> {
+        let mut repair = PossessionRepair::new(&self.possession);
+        let is_new = |key: &HostedKey| {
             let is_checked = self.possession.checks_reads(key.0);
-            Ok::<_, Error>(is_checked && self.home.is_held(key)?)
+            Ok::<_, Error>(is_checked && self.home.is_hosted(key)?)
         };
-        let mut held = self.home.held_marks(&is_new)?;
-        let unread =
-            self.home.mark_by_project(self.possession.chunks(), &mut held, |project, id, is_own| {
-                if is_own {
-                    listed.add(project, id);
+        let mut hosted = self.home.hosted_marks(&is_new)?;
+        let unreadable = self.home.mark_by_project(
+            self.possession.chunks(),
+            &mut hosted,
+            |project, id, is_possessed| {
+                if is_possessed {
+                    repair.add(project, id);
                 }
-                live(id);
-            })?;
-        listed.compare();
-        self.forget_unused(held.unmet())?;
-        Ok(unread)
+                mark_live(id);
+            },
+        )?;
+        repair.flush();
+        self.delete_unreferenced_hosted(hosted.unreferenced())?;
+        Ok(unreadable)
     }
 
-    /// Forgets the held contents to which no catalog refers: `unused`, if that was so during the last
-    /// collection, too. A device reports a content before it commits to it. A commit that came after its
-    /// catalog was read has changed [`HeldContent::at`].
-    fn forget_unused(&self, unused: HashMap<HeldKey, Timestamp>) -> Result<()> {
-        let before = std::mem::replace(&mut *self.unused.lock(), unused.keys().copied().collect());
-        if !unused.keys().any(|key| before.contains(key)) {
+    /// Deletes the records of the device-hosted contents in `unreferenced` that were also unreferenced in the
+    /// previous collection. Two collections are required because a device reports content before committing
+    /// it. A commit made after the catalog was scanned is detected by a change in
+    /// [`HostedContent::last_referenced_at`].
+    fn delete_unreferenced_hosted(&self, unreferenced: HashMap<HostedKey, Timestamp>) -> Result<()> {
+        let previously_unreferenced =
+            std::mem::replace(&mut *self.unreferenced.lock(), unreferenced.keys().copied().collect());
+        if !unreferenced.keys().any(|key| previously_unreferenced.contains(key)) {
             return Ok(());
         }
-        let mut old = Vec::new();
-        self.home.each_held(|key, value| {
-            if before.contains(&key)
-                && let Some(at) = unused.get(&key)
-                && HeldContent::decode(value)?.at == *at
+        let mut to_delete = Vec::new();
+        self.home.for_each_hosted(|key, value| {
+            if previously_unreferenced.contains(&key)
+                && let Some(at) = unreferenced.get(&key)
+                && HostedContent::decode(value)?.last_referenced_at == *at
             {
-                old.push((key, value.to_vec(), *at));
+                to_delete.push((key, value.to_vec(), *at));
             }
             Ok(())
         })?;
-        for ((project, digest), value, at) in old {
-            let forgotten = self.forgotten.lock();
-            if forgotten.contains(&project) {
+        for ((project, digest), value, at) in to_delete {
+            let deleting = self.deleting.lock();
+            if deleting.contains(&project) {
                 continue;
             }
             let catalog = self.catalog(project, at)?;
-            let table = RawTable::Held;
+            let table = RawTable::Hosted;
             let key = digest.to_vec();
-            let expect = vec![Expect::Record(table, key.clone(), Some(value))];
+            let preconditions = vec![Expect::Record(table, key.clone(), Some(value))];
             let ops = vec![Op::SetRecord { table, key, value: None }];
-            let commit = Commit { at, op_id: None, expect, ops, durability: Durability::Process };
+            let commit = Commit { at, op_id: None, preconditions, ops, durability: Durability::Process };
             match catalog.commit(commit) {
-                // A commit refers to it by now, or the disk is full.
+                // A commit has referenced the content in the meantime, or the disk is full.
                 Err(error) if error.kind() == ErrorKind::Conflict || error.kind().is_full() => {}
                 outcome => drop(outcome?),
             }
@@ -158,18 +163,20 @@ impl<C: ChunkStore + 'static> Projects<C> {
         Ok(())
     }
 
-    /// Gives up fetched chunks of held contents. The next garbage collection deletes them.
-    pub fn evict_held(&self) {
-        self.held_cache.evict();
+    /// Releases the older cached chunks of device-hosted content, so that the next garbage collection deletes
+    /// them.
+    pub fn evict_hosted(&self) {
+        self.hosted_cache.evict();
     }
 
-    /// Returns true if a project possesses a chunk that is stored or quarantined.
+    /// Returns true if a project possesses a chunk. The result is meaningful only if the chunk is stored or
+    /// quarantined.
     pub fn possesses(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
-        self.possession.has(project, id)
+        self.possession.possesses(project, id)
     }
 
     /// Returns true if there is a project besides `home`.
-    pub fn has_others(&self) -> Result<bool> {
+    pub fn has_other_projects(&self) -> Result<bool> {
         Ok(!self.home.other_projects()?.is_empty())
     }
 
@@ -179,23 +186,23 @@ impl<C: ChunkStore + 'static> Projects<C> {
         Ok(others.into_iter().map(|(_, counts)| counts).chain([self.home.counts()?]).sum())
     }
 
-    /// Counts the nodes and bytes of each project again, as [`KvCatalog::recount`] does. Returns the projects
-    /// whose counts were wrong. `at` is the present time.
+    /// Recounts the nodes and bytes of every project, like [`KvCatalog::recount`], and returns the projects
+    /// whose counts were wrong. `at` is the current time.
     pub fn recount(&self, at: Timestamp) -> Result<Vec<(ProjectNumber, CorrectedCounts)>> {
         let home = self.home.recount()?;
         let mut corrected = Vec::from_iter(home.map(|counts| (ProjectNumber::HOME, counts)));
         for (project, _) in self.home.other_projects()? {
-            let forgotten = self.forgotten.lock();
-            if !forgotten.contains(&project) {
-                let counts = self.other(project, at)?.recount()?;
+            let deleting = self.deleting.lock();
+            if !deleting.contains(&project) {
+                let counts = self.other_catalog(project, at)?.recount()?;
                 corrected.extend(counts.map(|counts| (project, counts)));
             }
         }
         Ok(corrected)
     }
 
-    /// Returns the catalog of a project besides `home`.
-    fn other(&self, project: ProjectNumber, at: Timestamp) -> Result<Arc<KvCatalog>> {
+    /// Returns the catalog of a project other than `home`, opening it if necessary.
+    fn other_catalog(&self, project: ProjectNumber, at: Timestamp) -> Result<Arc<KvCatalog>> {
         let mut open = self.open.lock();
         if let Some(catalog) = open.get(&project) {
             return Ok(catalog.clone());
@@ -207,7 +214,7 @@ impl<C: ChunkStore + 'static> Projects<C> {
         Ok(catalog)
     }
 
-    /// Forgets who possessed the chunks that a garbage collection has deleted.
+    /// Deletes the possession records of chunks that garbage collection has deleted.
     pub fn forget_deleted_chunks(&self) -> Result<()> {
         self.possession.forget_deleted()
     }
@@ -218,7 +225,7 @@ impl<C: ChunkStore + 'static> ProjectStore for Projects<C> {
         if project == ProjectNumber::HOME {
             return Ok(self.home.clone());
         }
-        let catalog = self.other(project, at)?;
+        let catalog = self.other_catalog(project, at)?;
         Ok(catalog)
     }
 
@@ -226,32 +233,33 @@ impl<C: ChunkStore + 'static> ProjectStore for Projects<C> {
         Arc::new(ProjectChunks { project, possession: self.possession.clone() })
     }
 
-    fn held_cache(&self) -> Arc<HeldCache> {
-        self.held_cache.clone()
+    fn hosted_cache(&self) -> Arc<HostedCache> {
+        self.hosted_cache.clone()
     }
 
-    fn check_reads(&self, project: ProjectNumber) {
-        self.possession.check_reads(project);
+    fn enable_read_checks(&self, project: ProjectNumber) {
+        self.possession.enable_read_checks(project);
     }
 
     fn check_complete(&self) -> Result<()> {
         self.home.kv().check_complete()
     }
 
-    fn forget(&self, project: ProjectNumber, limit: usize) -> Result<usize> {
+    fn purge_project(&self, project: ProjectNumber, limit: usize) -> Result<usize> {
         if project == ProjectNumber::HOME {
             return Err(Error::denied("the project `home` cannot be deleted"));
         }
-        // Waits for a recount, which would store its counts.
-        self.forgotten.lock().insert(project);
+        // Taking this lock waits for any running recount, which would otherwise write the totals back.
+        self.deleting.lock().insert(project);
         self.open.lock().remove(&project);
         let kv = ProjectKv::new(self.home.kv().clone(), project);
-        let totals = KvCatalog::TOTALS;
-        // Deleted first: without them, nothing takes the rest for a project after a restart.
+        let totals = KvCatalog::TOTALS_KEY;
+        // Delete the totals first. Without them, the remaining keys are not mistaken for a project after a
+        // restart.
         let mut keys: BTreeSet<Vec<u8>> = kv.get(totals)?.map(|_| totals.to_vec()).into_iter().collect();
         let found = kv.scan(&[], None, limit)?;
-        let room = limit.saturating_sub(keys.len());
-        keys.extend(found.into_iter().map(|(key, _)| key).filter(|key| key != totals).take(room));
+        let remaining = limit.saturating_sub(keys.len());
+        keys.extend(found.into_iter().map(|(key, _)| key).filter(|key| key != totals).take(remaining));
         let count = keys.len();
         if count > 0 {
             let edits = keys.into_iter().map(|key| (key, None)).collect();

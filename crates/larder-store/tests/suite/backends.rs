@@ -3,14 +3,14 @@
 use crate::conformance;
 use larder_core::{ChunkId, Name, NodeContent, NodeId, NodeKind, ProjectNumber, Timestamp};
 use larder_store::catalog::{CatalogFeed, CatalogOverview, Counts, Cursor, NewNode};
-use larder_store::faulty::{Faults, Faulty};
 use larder_store::kv::Kv;
-use larder_store::log::{LogKv, LogParts, LogSettings, LogStore};
+use larder_store::log::{LogDeps, LogKv, LogSettings, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{
     Catalog, ChunkStore, Commit, Durability, KvCatalog, Leases, Op, ProjectKv, ProjectStore, Projects,
     forward_kv,
 };
+use larder_testkit::faulty::{Faults, Faulty};
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -19,15 +19,15 @@ const SMALL: LogSettings = LogSettings {
     segment_bytes: 256 << 10,
     memtable_bytes: 16 << 10,
     checkpoint_log_bytes: 1 << 20,
-    checkpoint_ns: i64::MAX,
+    checkpoint_interval_ns: i64::MAX,
     index_cache_bytes: 8 << 20,
     reserve_bytes: 1 << 20,
     is_cache: false,
 };
 
-fn log(folder: &TempDir, key: Option<[u8; 32]>) -> Arc<LogStore> {
-    let parts = LogParts { boot_id: "boot".into(), random: |bytes| bytes.fill(7), key, trace: None };
-    LogStore::open(folder.path(), SMALL, &parts).expect("the store opens")
+fn open_log(folder: &TempDir, key: Option<[u8; 32]>) -> Arc<LogStore> {
+    let deps = LogDeps { boot_id: "boot".into(), random: |bytes| bytes.fill(7), key, trace: None };
+    LogStore::open(folder.path(), SMALL, &deps).expect("the store opens")
 }
 
 fn folder() -> TempDir {
@@ -35,13 +35,13 @@ fn folder() -> TempDir {
 }
 
 /// A log that deletes its folder when it is dropped.
-struct Owned(LogKv, #[expect(dead_code, reason = "deletes the folder when dropped")] TempDir);
+struct TempLog(LogKv, #[expect(dead_code, reason = "deletes the folder when dropped")] TempDir);
 
-impl Kv for Owned {
-    forward_kv!(this => this.0; get, scan, keys, apply, apply_for, wait_durable, changes, changes_of, now);
+impl Kv for TempLog {
+    forward_kv!(this => this.0; get, scan, keys, apply, apply_for, wait_durable, changes, changes_for, latest_cursor);
 }
 
-fn over(kv: impl Kv + 'static) -> KvCatalog {
+fn open_catalog(kv: impl Kv + 'static) -> KvCatalog {
     KvCatalog::open(kv, Timestamp(0), (0, 0)).expect("the catalog opens")
 }
 
@@ -52,7 +52,7 @@ fn memory_chunks() {
 
 #[test]
 fn memory_catalog() {
-    conformance::catalog(|| over(MemoryKv::default()));
+    conformance::catalog(|| open_catalog(MemoryKv::default()));
 }
 
 #[test]
@@ -61,8 +61,8 @@ fn log_chunks() {
         let mut folders = Vec::new();
         conformance::chunk_store(|| {
             folders.push(folder());
-            let folder = folders.last().expect("the folder was pushed just now");
-            Arc::into_inner(log(folder, key)).expect("this is the only reference")
+            let folder = folders.last().expect("the folder was just pushed");
+            Arc::into_inner(open_log(folder, key)).expect("this is the only reference")
         });
     }
 }
@@ -81,21 +81,21 @@ fn encrypted_log_catalog() {
 fn check_log_catalog(key: Option<[u8; 32]>) {
     conformance::catalog(|| {
         let folder = folder();
-        over(Owned(log(&folder, key).kv(), folder))
+        open_catalog(TempLog(open_log(&folder, key).kv(), folder))
     });
 }
 
-/// The catalog of `home` beside a project that is tested, and what it had before.
+/// The catalog of `home`, which shares a store with the project under test, and its initial state.
 struct Home {
     catalog: KvCatalog,
     counts: Counts,
-    now: Cursor,
+    cursor: Cursor,
 }
 
 impl Home {
-    /// Creates a folder with some files.
+    /// Creates a catalog with one folder and some files.
     fn new(kv: impl Kv + 'static) -> Self {
-        let catalog = over(kv);
+        let catalog = open_catalog(kv);
         for i in 0..20 {
             let id = catalog.new_id().expect("an id is reserved");
             let kind = if i == 0 { NodeKind::Folder } else { NodeKind::File };
@@ -104,51 +104,56 @@ impl Home {
             let name = Name::new(format!("file{i}")).expect("the name is valid");
             let ops = vec![Op::Create { parent: NodeId::ROOT, name, node: Box::new(node) }];
             let at = Timestamp(1);
-            let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process };
+            let commit =
+                Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
             catalog.commit(commit).expect("the change is committed");
         }
-        let counts = catalog.counts().expect("the catalog answers");
-        let now = catalog.now().expect("the catalog answers");
-        Self { catalog, counts, now }
+        let counts = catalog.counts().expect("the catalog is readable");
+        let cursor = catalog.latest_cursor().expect("the catalog is readable");
+        Self { catalog, counts, cursor }
     }
 
-    /// Checks that it has what it had.
+    /// Checks that the catalog is unchanged.
     fn check(&self) {
         let listed = self.catalog.list(NodeId::ROOT, None, usize::MAX).expect("the folder is listed");
-        assert_eq!((listed.len(), self.catalog.counts().expect("the catalog answers")), (20, self.counts));
+        assert_eq!(
+            (listed.len(), self.catalog.counts().expect("the catalog is readable")),
+            (20, self.counts)
+        );
         assert_eq!(self.catalog.recount().expect("the catalog is counted"), None);
-        assert_eq!(self.catalog.changes(&self.now, usize::MAX).expect("the feed is readable").0, []);
+        assert_eq!(self.catalog.changes(&self.cursor, usize::MAX).expect("the feed is readable").0, []);
     }
 }
 
-/// Runs the suite for a project beside a `home` with data, which must not change.
-fn project_catalog<K: Kv + Clone + 'static>(mut make: impl FnMut() -> K) {
+/// Runs the suite on a project that shares its store with a populated `home`, which must not change.
+fn check_project_catalog<K: Kv + Clone + 'static>(mut make_kv: impl FnMut() -> K) {
     let mut home: Option<Home> = None;
     conformance::catalog(|| {
         if let Some(before) = home.take() {
             before.check();
         }
-        let kv = make();
+        let kv = make_kv();
         home = Some(Home::new(kv.clone()));
-        over(ProjectKv::new(kv, ProjectNumber(7)))
+        open_catalog(ProjectKv::new(kv, ProjectNumber(7)))
     });
     home.expect("there are cases").check();
 }
 
 #[test]
 fn memory_project_catalog() {
-    project_catalog(|| Arc::new(MemoryKv::default()));
+    check_project_catalog(|| Arc::new(MemoryKv::default()));
 }
 
 #[test]
 fn log_project_catalog() {
-    project_catalog(|| {
+    check_project_catalog(|| {
         let folder = folder();
-        Arc::new(Owned(log(&folder, None).kv(), folder))
+        Arc::new(TempLog(open_log(&folder, None).kv(), folder))
     });
 }
 
-/// Returns the chunks of `project` after another project has stored one, so that each is looked up.
+/// Returns the chunk store of `project`. Another project stores a chunk first, which forces a possession
+/// lookup for every chunk.
 fn project_chunks<C: ChunkStore + 'static>(
     projects: &Projects<C>,
     project: ProjectNumber,
@@ -165,7 +170,7 @@ fn memory_project_chunks() {
         conformance::shared_chunk_store(|| {
             let chunks = Arc::new(MemoryChunks::default());
             let leases: Leases = chunks.leases().clone();
-            let home = Arc::new(over(Arc::new(MemoryKv::default())));
+            let home = Arc::new(open_catalog(Arc::new(MemoryKv::default())));
             project_chunks(&Projects::open(home, chunks, leases).expect("the catalog opens"), project)
         });
     }
@@ -177,8 +182,8 @@ fn log_project_chunks() {
         let mut folders = Vec::new();
         conformance::shared_chunk_store(|| {
             folders.push(folder());
-            let store = log(folders.last().expect("the folder was pushed just now"), None);
-            let home = Arc::new(over(store.kv()));
+            let store = open_log(folders.last().expect("the folder was just pushed"), None);
+            let home = Arc::new(open_catalog(store.kv()));
             let leases = store.leases().clone();
             project_chunks(&Projects::open(home, store, leases).expect("the catalog opens"), project)
         });
@@ -186,7 +191,7 @@ fn log_project_chunks() {
 }
 
 #[test]
-fn a_faulty_store_without_rules_passes_every_call_on() {
+fn faulty_wrapper_without_faults_conforms() {
     conformance::chunk_store(|| Faulty::new(MemoryChunks::default(), Faults::default()));
-    conformance::catalog(|| Faulty::new(over(MemoryKv::default()), Faults::default()));
+    conformance::catalog(|| Faulty::new(open_catalog(MemoryKv::default()), Faults::default()));
 }

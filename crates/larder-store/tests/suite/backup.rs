@@ -1,11 +1,11 @@
-//! Tests of the copy of the log in an object store, and of its tail in a database.
+//! Tests for the backup of the log in an object store, and for the WAL tail in a database.
 
 mod costs;
 mod damage;
 mod fixture;
 mod histories;
-mod owners;
 mod power_cut;
+mod primaries;
 mod protocol;
 mod restore;
 mod tail;

@@ -1,21 +1,21 @@
-//! The catalog's guarantees, tested over the memory index. The conformance suite runs on every backend.
+//! Tests the catalog's guarantees on the in-memory index. The conformance suite covers every backend.
 
-mod borrowed;
+mod change_tokens;
 mod large;
 mod locks;
 mod quota;
 mod records;
-mod stamps;
+mod shared_kv;
 
-use borrowed::Borrowed;
 use larder_core::{
-    ChunkId, ErrorKind, Extent, FILE_MAX_BYTES, Head, Name, NodeContent, NodeId, NodeKind, ProjectNumber,
-    Timestamp, manifest,
+    ChunkId, ErrorKind, Extent, MAX_FILE_BYTES, ManifestRoot, Name, NodeContent, NodeId, NodeKind,
+    ProjectNumber, Timestamp, manifest,
 };
 use larder_store::catalog::{CatalogHistory, CatalogOverview, Counts, NewNode, Replace, Unlink};
-use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, Commit, Committed, Durability, Expect, KvCatalog, Op};
+use larder_testkit::faulty::{Faults, Faulty, StoreCall};
+use shared_kv::SharedKv;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,17 +28,23 @@ impl Fixture {
         Fixture(catalog, std::cell::Cell::new(0))
     }
 
-    /// Opens a second catalog over the same index, as after a restart. Also returns the number of its reads.
+    /// Opens a second catalog on the same index, as after a restart. Also returns a counter of its reads.
     fn reopen(&self) -> (KvCatalog, Arc<AtomicUsize>) {
-        let index = Borrowed::of(self.0.kv());
-        let reads = index.looks.clone();
+        let index = SharedKv::new(self.0.kv());
+        let reads = index.reads.clone();
         (KvCatalog::open(index, Timestamp(99), (0, 0)).expect("the catalog is reopened"), reads)
     }
 
-    fn run(&self, ops: Vec<Op>) -> larder_core::Result<Committed> {
+    fn commit(&self, ops: Vec<Op>) -> larder_core::Result<Committed> {
         self.1.set(self.1.get() + 1);
         let at = Timestamp(self.1.get());
-        self.0.commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process })
+        self.0.commit(Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        })
     }
 
     fn new_id(&self) -> NodeId {
@@ -46,18 +52,18 @@ impl Fixture {
     }
 
     fn counts(&self) -> Counts {
-        self.0.counts().expect("the catalog answers")
+        self.0.counts().expect("the catalog is readable")
     }
 
-    fn make(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
+    fn create_node(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
         let id = self.new_id();
-        self.run(vec![create(id, parent, text, kind, false)]).expect("the change is committed");
+        self.commit(vec![create(id, parent, text, kind, false)]).expect("the change is committed");
         id
     }
 
     fn purge(&self, limit: usize) -> usize {
         let before = Timestamp(i64::MAX);
-        self.run(vec![Op::PurgeHistory { before, interim_before: before, limit }])
+        self.commit(vec![Op::PurgeHistory { before, interim_before: before, limit }])
             .expect("the change is committed")
             .purged
     }
@@ -68,14 +74,15 @@ fn name(text: &str) -> Name {
 }
 
 fn create(id: NodeId, parent: NodeId, text: &str, kind: NodeKind, draft: bool) -> Op {
-    let content = if kind == NodeKind::File { NodeContent::File(Head::default()) } else { NodeContent::None };
+    let content =
+        if kind == NodeKind::File { NodeContent::File(ManifestRoot::default()) } else { NodeContent::None };
     let node = Box::new(NewNode { id, kind, mode: 0o644, uid: 1, gid: 1, content, mtime: None, draft });
     Op::Create { parent, name: name(text), node }
 }
 
-fn head(size_bytes: u64) -> Head {
+fn manifest_root(size_bytes: u64) -> ManifestRoot {
     let id = larder_core::ChunkId::from_body(&size_bytes.to_le_bytes());
-    Head {
+    ManifestRoot {
         size_bytes,
         allocated_bytes: size_bytes,
         depth: 0,
@@ -89,11 +96,11 @@ const ROOT: NodeId = NodeId::ROOT;
 fn failed_commit_changes_nothing() {
     let f = Fixture::new();
     let id = f.new_id();
-    let error = f.run(vec![
+    let result = f.commit(vec![
         create(id, ROOT, "a", NodeKind::File, false),
-        Op::Unlink { parent: ROOT, name: name("missing"), what: Unlink::File },
+        Op::Unlink { parent: ROOT, name: name("missing"), mode: Unlink::File },
     ]);
-    assert_eq!(error.expect_err("nothing to unlink").kind(), ErrorKind::NotFound);
+    assert_eq!(result.expect_err("nothing to unlink").kind(), ErrorKind::NotFound);
     assert_eq!(f.0.lookup(ROOT, &name("a")).expect_err("not created").kind(), ErrorKind::NotFound);
     assert_eq!(f.counts().nodes, 1);
 }
@@ -101,11 +108,11 @@ fn failed_commit_changes_nothing() {
 #[test]
 fn replaced_content_is_a_version_until_the_history_is_purged() {
     let f = Fixture::new();
-    let id = f.make(ROOT, "a", NodeKind::File);
+    let id = f.create_node(ROOT, "a", NodeKind::File);
     for size in [10, 20, 30] {
-        f.run(vec![Op::SetContent {
+        f.commit(vec![Op::SetContent {
             node: id,
-            head: head(size),
+            root: manifest_root(size),
             mtime: Timestamp(size as i64),
             interim: None,
             base: None,
@@ -113,31 +120,31 @@ fn replaced_content_is_a_version_until_the_history_is_purged() {
         .expect("the change is committed");
     }
     let sizes: Vec<u64> =
-        f.0.versions(id).expect("there are versions").iter().map(|v| v.node.size_bytes()).collect();
+        f.0.versions(id).expect("the history is readable").iter().map(|v| v.node.size_bytes()).collect();
     assert_eq!(sizes, [10, 20]);
     assert_eq!(f.purge(100), 2);
-    assert_eq!(f.0.versions(id).expect("there are versions"), []);
+    assert_eq!(f.0.versions(id).expect("the history is readable"), []);
     assert_eq!(f.0.node(id).expect("the file is kept").size_bytes(), 30);
 }
 
 #[test]
 fn undelete_restores_a_whole_tree() {
     let f = Fixture::new();
-    let top = f.make(ROOT, "top", NodeKind::Folder);
-    let sub = f.make(top, "sub", NodeKind::Folder);
-    f.make(sub, "file", NodeKind::File);
-    f.run(vec![Op::Unlink { parent: ROOT, name: name("top"), what: Unlink::Tree }])
+    let top = f.create_node(ROOT, "top", NodeKind::Folder);
+    let sub = f.create_node(top, "sub", NodeKind::Folder);
+    f.create_node(sub, "file", NodeKind::File);
+    f.commit(vec![Op::Unlink { parent: ROOT, name: name("top"), mode: Unlink::Tree }])
         .expect("the change is committed");
     assert!(f.0.lookup(ROOT, &name("top")).is_err());
     assert_eq!(f.0.deleted(ROOT, Some(&name("top"))).expect("the history is readable").len(), 1);
-    f.run(vec![Op::Undelete { node: top, to: (ROOT, name("back")) }]).expect("the change is committed");
+    f.commit(vec![Op::Undelete { node: top, to: (ROOT, name("back")) }]).expect("the change is committed");
     assert_eq!(f.0.node(top).expect("the folder is back").nlink, 3);
     assert!(f.0.lookup(sub, &name("file")).is_ok());
     assert_eq!(f.0.deleted(ROOT, None).expect("the history is readable"), []);
-    f.run(vec![Op::Unlink { parent: ROOT, name: name("back"), what: Unlink::Tree }])
+    f.commit(vec![Op::Unlink { parent: ROOT, name: name("back"), mode: Unlink::Tree }])
         .expect("the change is committed");
-    let without_sub = Op::Unlink { parent: top, name: name("sub"), what: Unlink::Tree };
-    f.run(vec![without_sub, Op::Undelete { node: top, to: (ROOT, name("back")) }])
+    let unlink_sub = Op::Unlink { parent: top, name: name("sub"), mode: Unlink::Tree };
+    f.commit(vec![unlink_sub, Op::Undelete { node: top, to: (ROOT, name("back")) }])
         .expect("the change is committed");
     assert_eq!(f.0.node(top).expect("the folder is back").nlink, 2);
 }
@@ -145,15 +152,15 @@ fn undelete_restores_a_whole_tree() {
 #[test]
 fn purge_in_small_steps_keeps_only_files_linked_elsewhere() {
     let f = Fixture::new();
-    let top = f.make(ROOT, "top", NodeKind::Folder);
+    let top = f.create_node(ROOT, "top", NodeKind::Folder);
     for i in 0..20 {
-        let sub = f.make(top, &format!("sub{i}"), NodeKind::Folder);
-        f.make(sub, "file", NodeKind::File);
+        let sub = f.create_node(top, &format!("sub{i}"), NodeKind::Folder);
+        f.create_node(sub, "file", NodeKind::File);
     }
-    let linked = f.make(top, "linked", NodeKind::File);
-    f.run(vec![Op::Link { node: linked, parent: ROOT, name: name("other") }])
+    let linked = f.create_node(top, "linked", NodeKind::File);
+    f.commit(vec![Op::Link { node: linked, parent: ROOT, name: name("other") }])
         .expect("the change is committed");
-    f.run(vec![Op::Unlink { parent: ROOT, name: name("top"), what: Unlink::Tree }])
+    f.commit(vec![Op::Unlink { parent: ROOT, name: name("top"), mode: Unlink::Tree }])
         .expect("the change is committed");
     while f.purge(3) > 0 {}
     assert_eq!(f.counts(), Counts { nodes: 2, allocated_bytes: 0 });
@@ -166,28 +173,37 @@ fn drafts_do_not_survive_a_restart() {
     let kept = f.new_id();
     let lost = f.new_id();
     let folder = f.new_id();
-    f.run(vec![create(folder, ROOT, "folder", NodeKind::Folder, true)]).expect("the change is committed");
-    f.make(folder, "inside", NodeKind::File);
-    f.run(vec![create(kept, ROOT, "kept", NodeKind::File, true)]).expect("the change is committed");
-    f.run(vec![create(lost, ROOT, "lost", NodeKind::File, true)]).expect("the change is committed");
-    f.run(vec![Op::SetContent { node: kept, head: head(0), mtime: Timestamp(0), interim: None, base: None }])
-        .expect("the change is committed");
-    let (again, _) = f.reopen();
-    assert!(!again.lookup(ROOT, &name("kept")).expect("the file is published").draft);
-    assert_eq!(again.lookup(ROOT, &name("lost")).expect_err("the name is gone").kind(), ErrorKind::NotFound);
-    assert_eq!(again.deleted(ROOT, None).expect("the history is readable"), [], "no user has seen them");
-    assert_ne!(again.new_id().expect("an id is reserved"), lost);
+    f.commit(vec![create(folder, ROOT, "folder", NodeKind::Folder, true)]).expect("the change is committed");
+    f.create_node(folder, "inside", NodeKind::File);
+    f.commit(vec![create(kept, ROOT, "kept", NodeKind::File, true)]).expect("the change is committed");
+    f.commit(vec![create(lost, ROOT, "lost", NodeKind::File, true)]).expect("the change is committed");
+    f.commit(vec![Op::SetContent {
+        node: kept,
+        root: manifest_root(0),
+        mtime: Timestamp(0),
+        interim: None,
+        base: None,
+    }])
+    .expect("the change is committed");
+    let (reopened, _) = f.reopen();
+    assert!(!reopened.lookup(ROOT, &name("kept")).expect("the file is published").draft);
+    assert_eq!(
+        reopened.lookup(ROOT, &name("lost")).expect_err("the name is gone").kind(),
+        ErrorKind::NotFound
+    );
+    assert_eq!(reopened.deleted(ROOT, None).expect("the history is readable"), [], "no user has seen them");
+    assert_ne!(reopened.new_id().expect("an id is reserved"), lost);
 }
 
 #[test]
 fn folders_cannot_move_into_themselves_but_may_replace_a_parent() {
     let f = Fixture::new();
-    let a = f.make(ROOT, "a", NodeKind::Folder);
-    let b = f.make(a, "b", NodeKind::Folder);
+    let a = f.create_node(ROOT, "a", NodeKind::Folder);
+    let b = f.create_node(a, "b", NodeKind::Folder);
     let into_itself = Op::Rename { from: (ROOT, name("a")), to: (b, name("a")), replace: Replace::Posix };
-    assert_eq!(f.run(vec![into_itself]).expect_err("a cycle is refused").kind(), ErrorKind::Invalid);
+    assert_eq!(f.commit(vec![into_itself]).expect_err("a cycle is rejected").kind(), ErrorKind::Invalid);
     let over_parent = Op::Rename { from: (a, name("b")), to: (ROOT, name("a")), replace: Replace::Tree };
-    f.run(vec![over_parent]).expect("moved up");
+    f.commit(vec![over_parent]).expect("moved up");
     assert_eq!(f.0.lookup(ROOT, &name("a")).expect("node exists").id, b);
     assert_eq!(f.0.node(ROOT).expect("the root exists").nlink, 3);
 }
@@ -199,7 +215,7 @@ fn repeated_operation_id_changes_nothing() {
     let commit = Commit {
         at: Timestamp(1),
         op_id: Some(larder_core::OpId(7)),
-        expect: Vec::new(),
+        preconditions: Vec::new(),
         ops: vec![create(id, ROOT, "a", NodeKind::File, false)],
         durability: Durability::Power,
     };
@@ -207,111 +223,116 @@ fn repeated_operation_id_changes_nothing() {
     assert_eq!(f.0.commit(commit).expect("the retry succeeds").changes, []);
 }
 
-fn chain(f: &Fixture, top: NodeId, text: &str, folders: usize) -> NodeId {
-    (0..folders).fold(top, |at, _| f.make(at, text, NodeKind::Folder))
+fn create_nested_folders(f: &Fixture, top: NodeId, text: &str, folders: usize) -> NodeId {
+    (0..folders).fold(top, |at, _| f.create_node(at, text, NodeKind::Folder))
 }
 
 #[test]
 #[ignore = "slow; tests/run runs it"]
-fn no_tree_gets_deeper_than_the_longest_path() {
+fn trees_cannot_exceed_the_maximum_path_depth() {
     let f = Fixture::new();
-    let deep = f.make(ROOT, "deep", NodeKind::Folder);
-    let bottom = larder_core::name::DEPTH_MAX - 1;
-    let low = chain(&f, deep, "d", bottom - 1);
-    let file = f.make(low, "a file has a path", NodeKind::File);
+    let deep = f.create_node(ROOT, "deep", NodeKind::Folder);
+    let max_folder_depth = larder_core::name::MAX_PATH_DEPTH - 1;
+    let deepest = create_nested_folders(&f, deep, "d", max_folder_depth - 1);
+    // A file still fits at the maximum depth.
+    let file = f.create_node(deepest, "a file has a path", NodeKind::File);
     let at = Timestamp(0);
-    let expect = vec![Expect::Alive(file)];
+    let preconditions = vec![Expect::Alive(file)];
     let durability = Durability::Process;
-    let change = Commit { at, op_id: None, expect, ops: Vec::new(), durability };
+    let change = Commit { at, op_id: None, preconditions, ops: Vec::new(), durability };
     f.0.commit(change).expect("a device can change the file");
-    let too_deep = f.run(vec![create(f.new_id(), low, "d", NodeKind::Folder, false)]);
-    assert_eq!(too_deep.expect_err("files need one more level").kind(), ErrorKind::Invalid);
-    // Two trees, each of which is allowed.
-    let other = f.make(ROOT, "other", NodeKind::Folder);
-    let half = chain(&f, other, "o", bottom / 2);
+    let too_deep = f.commit(vec![create(f.new_id(), deepest, "d", NodeKind::Folder, false)]);
+    assert_eq!(too_deep.expect_err("no depth is left for its files").kind(), ErrorKind::Invalid);
+    // Two trees, each within the depth limit on its own.
+    let other = f.create_node(ROOT, "other", NodeKind::Folder);
+    let half = create_nested_folders(&f, other, "o", max_folder_depth / 2);
     let to = || (half, name("deep"));
     let rename = Op::Rename { from: (ROOT, name("deep")), to: to(), replace: Replace::Posix };
-    assert_eq!(f.run(vec![rename]).expect_err("both trees together are too deep").kind(), ErrorKind::Invalid);
-    f.make(half, "swapped", NodeKind::Folder);
+    assert_eq!(
+        f.commit(vec![rename]).expect_err("both trees together are too deep").kind(),
+        ErrorKind::Invalid
+    );
+    f.create_node(half, "swapped", NodeKind::Folder);
     let exchange = Op::Exchange { a: (ROOT, name("deep")), b: (half, name("swapped")) };
-    assert_eq!(f.run(vec![exchange]).expect_err("an exchange is checked, too").kind(), ErrorKind::Invalid);
-    f.run(vec![Op::Unlink { parent: ROOT, name: name("deep"), what: Unlink::Tree }])
+    assert_eq!(f.commit(vec![exchange]).expect_err("an exchange is checked, too").kind(), ErrorKind::Invalid);
+    f.commit(vec![Op::Unlink { parent: ROOT, name: name("deep"), mode: Unlink::Tree }])
         .expect("the change is committed");
-    let back = |to| f.run(vec![Op::Undelete { node: deep, to }]);
-    assert_eq!(back(to()).expect_err("an undelete is checked, too").kind(), ErrorKind::Invalid);
-    back((ROOT, name("deep"))).expect("undeleted to its old place");
-    // It is restored from a deleted folder, and its link count says that it is still there.
-    let above = f.make(ROOT, "above", NodeKind::Folder);
+    let undelete = |to| f.commit(vec![Op::Undelete { node: deep, to }]);
+    assert_eq!(undelete(to()).expect_err("an undelete is checked, too").kind(), ErrorKind::Invalid);
+    undelete((ROOT, name("deep"))).expect("the folder is restored to its old location");
+    // Restore a folder whose parent was deleted. Its own link count is still nonzero.
+    let above = f.create_node(ROOT, "above", NodeKind::Folder);
     let down =
         Op::Rename { from: (ROOT, name("other")), to: (above, name("other")), replace: Replace::Posix };
-    f.run(vec![down, Op::Unlink { parent: ROOT, name: name("above"), what: Unlink::Tree }])
+    f.commit(vec![down, Op::Unlink { parent: ROOT, name: name("above"), mode: Unlink::Tree }])
         .expect("the change is committed");
-    let revive = |to| f.run(vec![Op::Revive { node: other, to }]);
-    assert_eq!(revive((low, name("o"))).expect_err("the tree is too deep").kind(), ErrorKind::Invalid);
+    let revive = |to| f.commit(vec![Op::Revive { node: other, to }]);
+    assert_eq!(revive((deepest, name("o"))).expect_err("the tree is too deep").kind(), ErrorKind::Invalid);
     revive((ROOT, name("other"))).expect("it fits");
     let up = Op::Rename { from: (ROOT, name("other")), to: (ROOT, name("else")), replace: Replace::Posix };
-    f.run(vec![up]).expect("the depth does not change");
+    f.commit(vec![up]).expect("the depth does not change");
 }
 
 #[test]
 fn creating_folders_needs_the_same_lookups_at_any_depth() {
     const FOLDERS: usize = 100;
     let f = Fixture::new();
-    let low = chain(&f, ROOT, "d", 1000);
-    let (again, reads) = f.reopen();
+    let deepest = create_nested_folders(&f, ROOT, "d", 1000);
+    let (reopened, reads) = f.reopen();
     let mut ops = Vec::new();
     for text in 0..FOLDERS {
-        let outer = again.new_id().expect("an id is reserved");
-        let inner = again.new_id().expect("an id is reserved");
-        ops.push(create(outer, low, &text.to_string(), NodeKind::Folder, false));
+        let outer = reopened.new_id().expect("an id is reserved");
+        let inner = reopened.new_id().expect("an id is reserved");
+        ops.push(create(outer, deepest, &text.to_string(), NodeKind::Folder, false));
         ops.push(create(inner, outer, "in it", NodeKind::Folder, false));
     }
     let before = reads.load(Ordering::Relaxed);
     let at = Timestamp(100);
-    again
-        .commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process })
+    reopened
+        .commit(Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process })
         .expect("node was created");
-    let looks = reads.load(Ordering::Relaxed) - before;
-    // One read for the folder above each, and the outer names: what is in a new folder is new, too.
-    assert!(looks < 1000 + 2 * FOLDERS, "{looks} lookups");
+    let lookups = reads.load(Ordering::Relaxed) - before;
+    // Expect one read per ancestor folder, plus one for each outer folder's name. Names inside a new folder
+    // need no lookup.
+    assert!(lookups < 1000 + 2 * FOLDERS, "{lookups} lookups");
 }
 
 #[test]
-fn the_total_size_never_makes_a_change_fail() {
+fn total_size_overflow_never_fails_a_commit() {
     let f = Fixture::new();
-    let files = ["a", "b", "c"].map(|text| f.make(ROOT, text, NodeKind::File));
+    let files = ["a", "b", "c"].map(|text| f.create_node(ROOT, text, NodeKind::File));
     let set = |node, size_bytes| {
         let mtime = Timestamp(0);
-        let head = head(size_bytes);
-        f.run(vec![Op::SetContent { node, head, mtime, interim: None, base: None }])
+        let manifest_root = manifest_root(size_bytes);
+        f.commit(vec![Op::SetContent { node, root: manifest_root, mtime, interim: None, base: None }])
             .expect("the change is committed");
     };
-    files.iter().for_each(|file| set(*file, FILE_MAX_BYTES));
-    let small = f.make(ROOT, "small", NodeKind::File);
+    files.iter().for_each(|file| set(*file, MAX_FILE_BYTES));
+    let small = f.create_node(ROOT, "small", NodeKind::File);
     set(small, 5);
     assert_eq!(f.counts().allocated_bytes, u64::MAX);
     assert_eq!(f.0.recount().expect("the catalog is counted"), None);
     // A restart keeps the part of the sum that exceeds 64 bits.
-    let (again, _) = f.reopen();
-    assert_eq!(again.recount().expect("the catalog is counted"), None);
+    let (reopened, _) = f.reopen();
+    assert_eq!(reopened.recount().expect("the catalog is counted"), None);
     files.iter().for_each(|file| set(*file, 1));
-    assert_eq!(f.counts().allocated_bytes, 8, "removed files count as much as added ones");
+    assert_eq!(f.counts().allocated_bytes, 8, "the total should be exact again after the files shrink");
 }
 
 #[test]
-fn files_larger_than_any_offset_are_refused() {
+fn rejects_files_above_the_maximum_size() {
     let f = Fixture::new();
-    let node = f.make(ROOT, "a", NodeKind::File);
+    let node = f.create_node(ROOT, "a", NodeKind::File);
     let mtime = Timestamp(0);
-    let head = head(FILE_MAX_BYTES + 1);
-    let set = Op::SetContent { node, head: head.clone(), mtime, interim: None, base: None };
-    assert_eq!(f.run(vec![set]).expect_err("the value is too long").kind(), ErrorKind::Invalid);
+    let manifest_root = manifest_root(MAX_FILE_BYTES + 1);
+    let set = Op::SetContent { node, root: manifest_root.clone(), mtime, interim: None, base: None };
+    assert_eq!(f.commit(vec![set]).expect_err("the file is too large").kind(), ErrorKind::Invalid);
     let Op::Create { parent, name, mut node } = create(f.new_id(), ROOT, "b", NodeKind::File, false) else {
         unreachable!("the operation is a Create")
     };
-    node.content = NodeContent::File(head);
-    let created = f.run(vec![Op::Create { parent, name, node }]);
-    assert_eq!(created.expect_err("the value is too long").kind(), ErrorKind::Invalid);
+    node.content = NodeContent::File(manifest_root);
+    let created = f.commit(vec![Op::Create { parent, name, node }]);
+    assert_eq!(created.expect_err("the file is too large").kind(), ErrorKind::Invalid);
 }
 
 #[test]
@@ -324,31 +345,31 @@ fn repeated_manifest_pages_are_read_once() {
         id
     };
     let bottom = put(b"a");
-    let mut at = Extent { id: bottom, len_bytes: 1 };
+    let mut extent = Extent { id: bottom, len_bytes: 1 };
     let mut pages = Vec::new();
-    for _ in 0..manifest::DEPTH_MAX {
-        let extents = vec![at; manifest::PAGE_EXTENTS];
-        at = Extent { id: put(&manifest::encode(&extents)), len_bytes: at.len_bytes << 10 };
-        pages.push(at.id);
+    for _ in 0..manifest::MAX_DEPTH {
+        let extents = vec![extent; manifest::PAGE_EXTENTS];
+        extent = Extent { id: put(&manifest::encode(&extents)), len_bytes: extent.len_bytes << 10 };
+        pages.push(extent.id);
     }
-    let extents = vec![at; manifest::HEAD_MAX];
-    let depth = manifest::DEPTH_MAX;
-    let size_bytes = at.len_bytes * manifest::HEAD_MAX as u64;
-    let head = Head { size_bytes, allocated_bytes: size_bytes, depth, extents };
-    let files = ["a", "b"].map(|text| f.make(ROOT, text, NodeKind::File));
+    let extents = vec![extent; manifest::MAX_ROOT_EXTENTS];
+    let depth = manifest::MAX_DEPTH;
+    let size_bytes = extent.len_bytes * manifest::MAX_ROOT_EXTENTS as u64;
+    let manifest_root = ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth, extents };
+    let files = ["a", "b"].map(|text| f.create_node(ROOT, text, NodeKind::File));
     for node in files {
         let mtime = Timestamp(0);
-        let head = head.clone();
-        f.run(vec![Op::SetContent { node, head, mtime, interim: None, base: None }])
+        let manifest_root = manifest_root.clone();
+        f.commit(vec![Op::SetContent { node, root: manifest_root, mtime, interim: None, base: None }])
             .expect("the change is committed");
     }
     let all: HashSet<ChunkId> = pages.iter().copied().chain([bottom]).collect();
     let faults = Faults::default();
     let chunks = Faulty::new(chunks, faults.clone());
-    let read_each_once = |look: &dyn Fn()| {
+    let read_each_once = |scan: &dyn Fn()| {
         faults.fail(StoreCall::Get, pages.len() as u64, u64::MAX, ErrorKind::Unavailable);
-        look();
-        faults.heal();
+        scan();
+        faults.clear();
     };
     read_each_once(&|| {
         let mut live = HashSet::new();
@@ -359,41 +380,44 @@ fn repeated_manifest_pages_are_read_once() {
         let expected = if in_use.is_empty() { pages.iter().copied().collect() } else { all.clone() };
         read_each_once(&|| {
             let mut live = HashSet::new();
-            assert_eq!(f.0.mark_own(&chunks, &in_use, |id| _ = live.insert(*id)).expect("no fault"), 0);
+            assert_eq!(f.0.mark_mirror(&chunks, &in_use, |id| _ = live.insert(*id)).expect("no fault"), 0);
             assert_eq!(live, expected);
         });
     }
     let referring = files.map(|file| (ProjectNumber::HOME, file));
     read_each_once(&|| {
-        assert_eq!(f.0.referring(&chunks, |id| *id == bottom).expect("the files are found"), referring)
+        assert_eq!(
+            f.0.find_referencing_nodes(&chunks, |id| *id == bottom).expect("the files are found"),
+            referring
+        )
     });
 }
 
 #[test]
 fn recount_corrects_wrong_counts() {
     let f = Fixture::new();
-    let file = f.make(ROOT, "a", NodeKind::File);
-    f.run(vec![Op::SetContent {
+    let file = f.create_node(ROOT, "a", NodeKind::File);
+    f.commit(vec![Op::SetContent {
         node: file,
-        head: head(700),
+        root: manifest_root(700),
         mtime: Timestamp(0),
         interim: None,
         base: None,
     }])
     .expect("the change is committed");
-    let right = f.counts();
-    // The record of an earlier program version: a format byte, nodes, bytes and the next id.
+    let correct = f.counts();
+    // A record as an earlier release wrote it: a format byte, nodes, bytes and the next id.
     let wrong = vec![1, 9, 3, 100];
     let edits = vec![(b"m".to_vec(), Some(wrong))];
     let batch = larder_store::kv::WriteBatch { edits, changes: Vec::new() };
     larder_store::kv::Kv::apply(f.0.kv(), batch).expect("the change is applied");
-    let (again, _) = f.reopen();
+    let (reopened, _) = f.reopen();
     let wrong = Counts { nodes: 9, allocated_bytes: 3 };
-    assert_eq!(again.counts().expect("the catalog answers"), wrong);
-    assert_eq!(again.recount().expect("the catalog is counted"), Some((wrong, right)));
-    assert_eq!(again.counts().expect("the catalog answers"), right);
+    assert_eq!(reopened.counts().expect("the catalog is readable"), wrong);
+    assert_eq!(reopened.recount().expect("the catalog is counted"), Some((wrong, correct)));
+    assert_eq!(reopened.counts().expect("the catalog is readable"), correct);
     let third =
-        KvCatalog::open(Borrowed::of(f.0.kv()), Timestamp(99), (0, 0)).expect("the catalog is reopened");
-    assert_eq!(third.counts().expect("the catalog answers"), right);
+        KvCatalog::open(SharedKv::new(f.0.kv()), Timestamp(99), (0, 0)).expect("the catalog is reopened");
+    assert_eq!(third.counts().expect("the catalog is readable"), correct);
     assert_eq!(third.new_id().expect("an id is reserved"), NodeId(100));
 }

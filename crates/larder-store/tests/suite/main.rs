@@ -1,9 +1,9 @@
-//! Tests the store through its public interface: its log, its catalog, and what every backend promises.
+//! Tests the store through its public API: the log, the catalog, and the guarantees of every backend.
 
 mod backends;
+mod backup;
 mod catalog;
 mod conformance;
-mod copy;
 mod log;
 mod model;
 mod projects;

@@ -1,9 +1,9 @@
-//! Compares the index of the log with a plain map over random histories of changes, checkpoints, rebuilds,
-//! crashes and collections.
+//! Compares the log's index against a plain map over random histories of changes, checkpoints, rebuilds,
+//! crashes and garbage collections.
 
-use crate::log::fixture::copy;
+use crate::log::fixture::copy_dir;
 use larder_store::kv::{Kv, WriteBatch};
-use larder_store::log::{LogParts, LogSettings, LogStore};
+use larder_store::log::{LogDeps, LogSettings, LogStore};
 use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 const SETTINGS: LogSettings = LogSettings {
     segment_bytes: 16 << 10,
-    // Checkpoints only where the history has one, because the files are copied while the store is open.
+    // Checkpoint only when the history says so, because the files are copied while the store is open.
     memtable_bytes: 1 << 30,
     checkpoint_log_bytes: 1 << 40,
-    checkpoint_ns: i64::MAX,
+    checkpoint_interval_ns: i64::MAX,
     index_cache_bytes: 8 << 20,
     reserve_bytes: 1 << 20,
     is_cache: false,
@@ -37,8 +37,8 @@ enum Step {
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
     // Few keys, some of them prefixes of others, so that steps of a history often use the same keys.
-    let letters = prop_oneof![Just(b'a'), Just(b'b'), Just(0), Just(255)];
-    prop::collection::vec(letters, 0..4).prop_map(|rest| [&b"n"[..], &rest].concat())
+    let characters = prop_oneof![Just(b'a'), Just(b'b'), Just(0), Just(255)];
+    prop::collection::vec(characters, 0..4).prop_map(|rest| [&b"n"[..], &rest].concat())
 }
 
 fn content() -> impl Strategy<Value = Vec<u8>> {
@@ -62,11 +62,11 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn open(folder: &Path) -> Arc<LogStore> {
-    let parts = LogParts { boot_id: "boot".into(), random: |bytes| bytes.fill(7), key: None, trace: None };
-    LogStore::open(folder, SETTINGS, &parts).expect("the store opens")
+    let deps = LogDeps { boot_id: "boot".into(), random: |bytes| bytes.fill(7), key: None, trace: None };
+    LogStore::open(folder, SETTINGS, &deps).expect("the store opens")
 }
 
-fn scan_of(model: &Model, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn scan_model(model: &Model, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
     let pairs = model.iter().filter(|(key, _)| key.starts_with(prefix));
     let pairs = pairs.filter(|(key, _)| after.is_none_or(|after| key.as_slice() > after));
     pairs.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect()
@@ -75,8 +75,8 @@ fn scan_of(model: &Model, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> 
 fn run(steps: Vec<Step>) {
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("it is created");
     let mut generation = 0;
-    let mut place = folder.path().join("0");
-    let mut store = open(&place);
+    let mut dir = folder.path().join("0");
+    let mut store = open(&dir);
     let mut model = Model::new();
     for step in steps {
         match step {
@@ -93,12 +93,21 @@ fn run(steps: Vec<Step>) {
                 }
             }
             Step::Scan { prefix, after, limit } => {
-                // A scan continues only after a key with its own prefix.
+                // A scan can only resume after a key that has the scan's prefix.
                 let after = after.filter(|after| after.starts_with(&prefix));
-                let found = store.kv().scan(&prefix, after.as_deref(), limit).expect("the index answers");
-                let keys = store.kv().keys(&prefix, after.as_deref(), limit).expect("the index answers");
+                let found =
+                    store.kv().scan(&prefix, after.as_deref(), limit).expect("the index lookup succeeds");
+                let keys =
+                    store.kv().keys(&prefix, after.as_deref(), limit).expect("the index lookup succeeds");
                 assert!(found.iter().map(|(key, _)| key).eq(&keys), "{prefix:?}");
-                assert_eq!(found, scan_of(&model, &prefix, after.as_deref(), limit));
+                assert_eq!(found, scan_model(&model, &prefix, after.as_deref(), limit));
+                let mut visited = Vec::new();
+                let outcome = store.kv().visit(&prefix, after.as_deref(), limit, &mut |key, value| {
+                    visited.push((key.to_vec(), value.to_vec()));
+                    Ok(())
+                });
+                outcome.expect("the index lookup succeeds");
+                assert_eq!(visited, found);
             }
             Step::Checkpoint => store.checkpoint().expect("the index is written"),
             Step::Rebuild => store.rebuild().expect("the index is rebuilt"),
@@ -107,25 +116,25 @@ fn run(steps: Vec<Step>) {
                 store.close().expect("the store is closed");
                 drop(store);
                 if matches!(step, Step::LoseIndex) {
-                    std::fs::remove_dir_all(place.join("index")).expect("the folder is deleted");
+                    std::fs::remove_dir_all(dir.join("index")).expect("the folder is deleted");
                 }
-                store = open(&place);
+                store = open(&dir);
             }
             Step::Crash => {
                 generation += 1;
                 let next = folder.path().join(generation.to_string());
-                copy(&place, &next);
+                copy_dir(&dir, &next);
                 store = open(&next);
-                std::fs::remove_dir_all(&place).expect("the folder is removed");
-                place = next;
+                std::fs::remove_dir_all(&dir).expect("the folder is removed");
+                dir = next;
             }
         }
         assert_eq!(
-            store.kv().scan(b"n", None, usize::MAX).expect("the index answers"),
-            scan_of(&model, b"n", None, usize::MAX)
+            store.kv().scan(b"n", None, usize::MAX).expect("the index lookup succeeds"),
+            scan_model(&model, b"n", None, usize::MAX)
         );
         for key in model.keys() {
-            assert_eq!(store.kv().get(key).expect("the index answers").as_ref(), model.get(key));
+            assert_eq!(store.kv().get(key).expect("the index lookup succeeds").as_ref(), model.get(key));
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Tests projects that share a store: none sees or loses anything because of the others.
+//! Tests that projects sharing a store are isolated: none sees the data of the others, or loses data because
+//! of them.
 
-mod cuts;
 mod feeds;
 mod format;
-mod held;
 mod histories;
+mod hosted;
+mod power_cut;
 mod server;
 
-use crate::log::fixture::{flip, noise, open};
-use larder_core::{ChunkId, ErrorKind, Extent, Head, Name, Timestamp};
+use crate::log::fixture::{flip_bit, noise, open};
+use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, Name, Timestamp};
 use larder_store::catalog::{Counts, NewRecord, RecordTable, Unlink};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::{Op, ProjectKv, ProjectStore};
@@ -35,7 +36,7 @@ fn projects_do_not_see_each_other() {
 }
 
 #[test]
-fn a_chunk_is_missing_until_its_project_has_it() {
+fn a_chunk_is_missing_until_the_project_possesses_it() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     let bodies: [&[u8]; 2] = [b"of home", b"of photos"];
@@ -45,23 +46,23 @@ fn a_chunk_is_missing_until_its_project_has_it() {
     assert_eq!(missing(), [vec![ids[1]], ids.to_vec(), ids.to_vec()]);
     server.write(PHOTOS, "file", &bodies[1..]);
     assert_eq!(missing(), [vec![ids[1]], vec![ids[0]], ids.to_vec()]);
-    let lengths = server.projects.chunks(PHOTOS).lengths(&ids).expect("the index answers");
+    let lengths = server.projects.chunks(PHOTOS).lengths(&ids).expect("the index lookup succeeds");
     assert_eq!(lengths, [None, Some(bodies[1].len() as u64)]);
-    // A reader knows a chunk from a file that it may read.
+    // Reads are not checked, because a reader learns chunk ids from files that it may read.
     assert_eq!(server.projects.chunks(MUSIC).get(&ids[0]).expect("chunk exists"), bodies[0]);
-    // Each way by which a project gets a chunk that others have.
+    // Cover each way in which a project gains possession of a chunk that others already have.
     server.write(PHOTOS, "copy", &bodies[..1]);
     server.write(HOME, "copy", &bodies[1..]);
     let lease = server.store.leases().start();
-    ids.iter().for_each(|id| lease.hold(id));
+    ids.iter().for_each(|id| lease.protect(id));
     server.projects.chunks(MUSIC).possess(&ids).expect("the chunks are recorded");
     assert!(missing().iter().all(Vec::is_empty));
-    let refused = server.projects.chunks(MUSIC).possess(&[ids[0]; 1025]).expect_err("there are too many");
-    assert_eq!(refused.kind(), ErrorKind::Invalid);
+    let rejected = server.projects.chunks(MUSIC).possess(&[ids[0]; 1025]).expect_err("there are too many");
+    assert_eq!(rejected.kind(), ErrorKind::Invalid);
 }
 
 #[test]
-fn a_durable_commit_waits_for_no_later_one() {
+fn sync_to_does_not_wait_for_later_commits() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     let chunks = server.projects.chunks(HOME);
@@ -83,21 +84,21 @@ fn a_repaired_chunk_belongs_to_all_its_projects() {
     let ids = bodies.each_ref().map(|body| ChunkId::from_body(body));
     server.write(HOME, "file", &[&bodies[0], &bodies[1]]);
     server.write(MUSIC, "file", &[&bodies[1]]);
-    bodies.iter().for_each(|body| flip(folder.path(), &body[..64], 5000));
+    bodies.iter().for_each(|body| flip_bit(folder.path(), &body[..64], 5000));
     assert_eq!(server.store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged, ids);
     assert_eq!(server.missing(HOME, &ids), ids, "a device may send them again");
-    // It must not forget to whom they belong.
+    // Garbage collection must not forget which projects possess the quarantined chunks.
     server.collect();
     server.write(PHOTOS, "file", &[&bodies[0], &bodies[1]]);
-    [HOME, PHOTOS, MUSIC].into_iter().for_each(|project| server.check(project));
+    [HOME, PHOTOS, MUSIC].into_iter().for_each(|project| server.assert_possesses_chunks(project));
 }
 
 #[test]
-fn a_collection_keeps_projects_without_records() {
+fn gc_keeps_the_chunks_of_unopened_projects() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let server = Server::new(store.clone());
-    // Long enough for a manifest page, which both projects have.
+    // Large enough to need a manifest page, which both projects share.
     let bodies = page_bodies();
     let bodies: Vec<&[u8]> = bodies.iter().map(|body| &body[..]).collect();
     for project in [PHOTOS, MUSIC] {
@@ -106,35 +107,36 @@ fn a_collection_keeps_projects_without_records() {
         server.write(project, "file", &[b"present"]);
         let name = Name::new("deleted").expect("the name is valid");
         server.write(project, "deleted", &[b"deleted"]);
-        server.commit(project, vec![Op::Unlink { parent: ROOT, name, what: Unlink::File }]);
+        server.commit(project, vec![Op::Unlink { parent: ROOT, name, mode: Unlink::File }]);
     }
     let stored = store.stats().expect("the store is readable").chunks;
     assert_eq!(stored, bodies.len() as u64 + 1 + 3);
     drop(server);
-    // No project is open, and nothing but their own keys says that they exist.
+    // No project is open, so their own keys are the only evidence that they exist.
     let server = Server::new(store);
     assert_eq!(server.collect().chunks, 0);
-    server.check(PHOTOS);
-    server.check(MUSIC);
+    server.assert_possesses_chunks(PHOTOS);
+    server.assert_possesses_chunks(MUSIC);
     let deleted = server.catalog(PHOTOS).deleted(ROOT, None).expect("the history is readable");
     assert_eq!(deleted.len(), 1);
-    for (project, left) in [(PHOTOS, bodies.len() as u64 + 1 + 3), (MUSIC, bodies.len() as u64 + 1 + 1)] {
+    for (project, remaining) in [(PHOTOS, bodies.len() as u64 + 1 + 3), (MUSIC, bodies.len() as u64 + 1 + 1)]
+    {
         server.purge(project);
         server.collect();
-        assert_eq!(server.store.stats().expect("the store is readable").chunks, left);
+        assert_eq!(server.store.stats().expect("the store is readable").chunks, remaining);
     }
 }
 
 #[test]
-fn a_collection_keeps_what_records_of_projects_have() {
+fn gc_keeps_chunks_referenced_by_project_records() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     let body = b"a piece of an upload";
     let id = ChunkId::from_body(body);
     let len_bytes = body.len() as u64;
     let extents = vec![Extent { id, len_bytes }];
-    let head = Head { size_bytes: len_bytes, allocated_bytes: len_bytes, depth: 0, extents };
-    let table = RecordTable::Pieces;
+    let root = ManifestRoot { size_bytes: len_bytes, allocated_bytes: len_bytes, depth: 0, extents };
+    let table = RecordTable::UploadParts;
     let key = b"piece".to_vec();
     let record = NewRecord {
         table,
@@ -142,8 +144,8 @@ fn a_collection_keeps_what_records_of_projects_have() {
         value: Vec::new(),
         indexes: Vec::new(),
         expires: None,
-        head: Some(head),
-        news: None,
+        manifest_root: Some(root),
+        feed_project: None,
     };
     let lease = server.store.leases().start();
     server.put(PHOTOS, &lease, body);
@@ -156,7 +158,7 @@ fn a_collection_keeps_what_records_of_projects_have() {
 }
 
 #[test]
-fn a_collection_records_what_projects_have() {
+fn gc_repairs_lost_possession_records() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let server = Server::new(store.clone());
@@ -164,17 +166,17 @@ fn a_collection_records_what_projects_have() {
     server.write(PHOTOS, "file", &[b"shared", b"of photos"]);
     let ids = [&b"of home"[..], b"shared", b"of photos"].map(ChunkId::from_body);
     drop(server);
-    // As if the log had lost them.
-    let keys = store.kv().scan(b"z", None, usize::MAX).expect("the index answers");
-    assert_eq!(keys.len(), 3, "what only `home` has needs no key");
+    // Delete the possession keys, as if the log had lost them.
+    let keys = store.kv().scan(b"z", None, usize::MAX).expect("the index lookup succeeds");
+    assert_eq!(keys.len(), 3, "chunks that only `home` has need no key");
     let edits = keys.into_iter().map(|(key, _)| (key, None)).collect();
     store.kv().apply(WriteBatch { edits, changes: Vec::new() }).expect("the batch is applied");
     let server = Server::new(store);
     assert_eq!(server.missing(PHOTOS, &ids), ids);
     server.collect();
     assert_eq!(server.missing(PHOTOS, &ids), [ids[0]]);
-    server.check(HOME);
-    server.check(PHOTOS);
+    server.assert_possesses_chunks(HOME);
+    server.assert_possesses_chunks(PHOTOS);
 }
 
 #[test]
@@ -185,10 +187,13 @@ fn wrong_counts_of_each_project_are_corrected() {
     server.write(HOME, "file", &[b"home"]);
     server.write(PHOTOS, "file", &[b"a photo"]);
     let counts = [HOME, PHOTOS].map(|project| server.counts(project));
-    assert_eq!(server.projects.counts().expect("the index answers"), counts.into_iter().sum::<Counts>());
+    assert_eq!(
+        server.projects.counts().expect("the index lookup succeeds"),
+        counts.into_iter().sum::<Counts>()
+    );
     drop(server);
-    // The counts are stored as `m`.
-    let wrong = store.kv().get(b"m").expect("the index answers");
+    // The counts are stored under the key `m`.
+    let wrong = store.kv().get(b"m").expect("the index lookup succeeds");
     let edits = vec![(b"m".to_vec(), wrong)];
     let photos = ProjectKv::new(store.kv(), PHOTOS);
     photos.apply(WriteBatch { edits, changes: Vec::new() }).expect("the batch is applied");
@@ -199,7 +204,7 @@ fn wrong_counts_of_each_project_are_corrected() {
 }
 
 #[test]
-fn a_forgotten_project_leaves_no_key() {
+fn purged_project_leaves_no_keys() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     for project in [HOME, PHOTOS, MUSIC] {
@@ -208,27 +213,30 @@ fn a_forgotten_project_leaves_no_key() {
     }
     let keys = |project| {
         let kv = ProjectKv::new(server.store.kv(), project);
-        kv.scan(b"", None, usize::MAX).expect("the index answers").len()
+        kv.scan(b"", None, usize::MAX).expect("the index lookup succeeds").len()
     };
     let others = keys(MUSIC);
-    let mut left = keys(PHOTOS);
-    while left > 0 {
-        let deleted = server.projects.forget(PHOTOS, 3).expect("the keys are deleted");
-        assert_eq!(deleted, left.min(3));
-        left -= deleted;
+    let mut remaining = keys(PHOTOS);
+    while remaining > 0 {
+        let deleted = server.projects.purge_project(PHOTOS, 3).expect("the keys are deleted");
+        assert_eq!(deleted, remaining.min(3));
+        remaining -= deleted;
         server.projects.recount(Timestamp(1)).expect("the others are counted");
-        assert_eq!(keys(PHOTOS), left);
+        assert_eq!(keys(PHOTOS), remaining);
     }
-    assert_eq!(server.projects.forget(PHOTOS, 3).expect("nothing is left"), 0);
+    assert_eq!(server.projects.purge_project(PHOTOS, 3).expect("nothing is left"), 0);
     assert_eq!(keys(MUSIC), others);
-    assert_eq!(server.collect().chunks, 1, "only its own chunk goes");
-    server.check(HOME);
-    server.check(MUSIC);
-    assert_eq!(server.projects.forget(HOME, 3).expect_err("it stays").kind(), ErrorKind::Denied);
+    assert_eq!(server.collect().chunks, 1, "only the project's own chunk is deleted");
+    server.assert_possesses_chunks(HOME);
+    server.assert_possesses_chunks(MUSIC);
+    assert_eq!(
+        server.projects.purge_project(HOME, 3).expect_err("home cannot be deleted").kind(),
+        ErrorKind::Denied
+    );
 }
 
 #[test]
-fn a_restart_forgets_no_deletion_of_a_project() {
+fn partly_purged_project_stays_deleted_after_a_restart() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let server = Server::new(store.clone());
@@ -236,12 +244,15 @@ fn a_restart_forgets_no_deletion_of_a_project() {
         server.write(project, "file", &[b"a file"]);
     }
     let others = [HOME, MUSIC].map(|project| server.counts(project));
-    assert_eq!(server.projects.forget(PHOTOS, 2).expect("two keys are deleted"), 2);
+    assert_eq!(server.projects.purge_project(PHOTOS, 2).expect("two keys are deleted"), 2);
     drop(server);
     let server = Server::new(store);
     assert!(server.projects.recount(Timestamp(1)).expect("the others are counted").is_empty());
-    assert_eq!(server.projects.counts().expect("the index answers"), others.into_iter().sum::<Counts>());
-    while server.projects.forget(PHOTOS, 2).expect("the keys are deleted") > 0 {}
-    server.check(HOME);
-    server.check(MUSIC);
+    assert_eq!(
+        server.projects.counts().expect("the index lookup succeeds"),
+        others.into_iter().sum::<Counts>()
+    );
+    while server.projects.purge_project(PHOTOS, 2).expect("the keys are deleted") > 0 {}
+    server.assert_possesses_chunks(HOME);
+    server.assert_possesses_chunks(MUSIC);
 }

@@ -1,6 +1,7 @@
-//! Runs Garage as a single node that syncs what it acknowledges.
+//! Runs Garage, an S3-compatible object store, as a single node that fsyncs every write before acknowledging
+//! it.
 
-use super::{Bucket, Engine, free_address};
+use super::{Bucket, BucketServer, free_address};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
@@ -8,19 +9,19 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long a start may take on a busy machine.
-const START: Duration = Duration::from_secs(60);
-/// How often a start is checked.
-const LOOK: Duration = Duration::from_millis(20);
-/// Runs the server, prints its process id, and kills it at a line of input. If the input ends without one,
-/// the test has died, and the folder is removed, too.
-const KEEPER: &str = "trap '' INT TERM HUP PIPE; garage -c garage.toml server >>log 2>&1 & echo $!; \
+/// The startup timeout, which allows for a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often to poll during startup.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A supervisor script that runs the server, prints its process ID, and kills it on reading a line of input.
+/// If the input closes without a line, the test has died, and the script also removes the folder.
+const SUPERVISOR: &str = "trap '' INT TERM HUP PIPE; garage -c garage.toml server >>log 2>&1 & echo $!; \
                       read line; kill -9 $!; wait; [ \"$line\" ] || rm -rf \"$0\"";
 
 pub(super) struct Garage {
     address: SocketAddr,
     folder: TempDir,
-    /// The shell that runs [`KEEPER`], and the process id of the server.
+    /// The shell that runs [`SUPERVISOR`], and the process id of the server.
     running: Option<(Child, String)>,
 }
 
@@ -29,11 +30,11 @@ impl Garage {
         Command::new("garage").arg("--version").output().is_ok_and(|output| output.status.success())
     }
 
-    /// Starts a new store, and makes its bucket and key.
+    /// Starts a new store, and creates its bucket and access key.
     pub(super) fn new(address: SocketAddr) -> Self {
-        let folder = TempDir::with_prefix("garage-").expect("a temporary folder can be made");
+        let folder = TempDir::with_prefix("garage-").expect("the temporary folder is created");
         let rpc = free_address(Ipv4Addr::LOCALHOST.into());
-        // Sealed objects do not compress.
+        // Compression is off because encrypted objects do not compress.
         let settings = format!(
             "metadata_dir = 'meta'\ndata_dir = 'data'\nmetadata_fsync = true\ndata_fsync = true\n\
              replication_factor = 1\ncompression_level = 'none'\n\
@@ -54,47 +55,56 @@ impl Garage {
         garage
     }
 
-    fn command(&self, words: &str) -> Command {
+    fn command(&self, args: &str) -> Command {
         let mut command = Command::new("garage");
-        command.current_dir(&self.folder).args(["-c", "garage.toml"]).args(words.split(' '));
+        command.current_dir(&self.folder).args(["-c", "garage.toml"]).args(args.split(' '));
         command
     }
 
-    /// Runs a command of Garage, and returns what it prints.
-    fn run(&self, words: &str) -> String {
-        let output = self.command(words).output().expect("garage is installed");
-        assert!(output.status.success(), "garage {words}: {}", String::from_utf8_lossy(&output.stderr));
+    /// Runs a Garage command and returns its output.
+    fn run(&self, args: &str) -> String {
+        let output = self.command(args).output().expect("garage is installed");
+        assert!(output.status.success(), "garage {args}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    fn answers(&self) -> bool {
+    fn is_ready(&self) -> bool {
         TcpStream::connect(self.address).is_ok()
             && self.command("status").output().is_ok_and(|output| output.status.success())
     }
 }
 
-impl Engine for Garage {
+impl BucketServer for Garage {
     fn start(&mut self) {
-        let mut keeper = Command::new("sh");
-        keeper.args(["-c", KEEPER]).arg(self.folder.path()).current_dir(&self.folder).env("RUST_LOG", "warn");
-        // A test that exceeds its time is killed with its process group.
-        keeper.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let (keeper, id) = self.running.insert((keeper.spawn().expect("a shell starts"), String::new()));
-        let output = keeper.stdout.take().expect("the output is a pipe");
+        let mut supervisor = Command::new("sh");
+        supervisor
+            .args(["-c", SUPERVISOR])
+            .arg(self.folder.path())
+            .current_dir(&self.folder)
+            .env("RUST_LOG", "warn");
+        // Use a separate process group, because a test that times out is killed along with its whole group.
+        supervisor.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let (supervisor, id) =
+            self.running.insert((supervisor.spawn().expect("a shell starts"), String::new()));
+        let output = supervisor.stdout.take().expect("the output is a pipe");
         BufReader::new(output).read_line(id).expect("the shell prints the process id");
         let started = Instant::now();
-        while !self.answers() {
+        while !self.is_ready() {
             let log = self.folder.path().join("log");
-            assert!(started.elapsed() < START, "garage does not start: {:?}", std::fs::read_to_string(log));
-            std::thread::park_timeout(LOOK);
+            assert!(
+                started.elapsed() < START_TIMEOUT,
+                "garage did not start: {:?}",
+                std::fs::read_to_string(log)
+            );
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
 
     fn kill(&mut self) {
-        if let Some((mut keeper, _)) = self.running.take() {
-            // It fails only if the shell has ended.
-            let _ = keeper.stdin.as_mut().map(|input| input.write_all(b"kill\n"));
-            keeper.wait().expect("the shell is a child");
+        if let Some((mut supervisor, _)) = self.running.take() {
+            // This fails only if the shell has already exited.
+            let _ = supervisor.stdin.as_mut().map(|input| input.write_all(b"kill\n"));
+            supervisor.wait().expect("the shell is a child");
         }
     }
 
@@ -102,12 +112,12 @@ impl Engine for Garage {
         let Some((_, id)) = &self.running else { return };
         let signal = if is_paused { "STOP" } else { "CONT" };
         let sent = Command::new("sh").args(["-c", &format!("kill -{signal} {id}")]).status();
-        assert!(sent.is_ok_and(|status| status.success()), "garage has ended by itself");
+        assert!(sent.is_ok_and(|status| status.success()), "garage exited unexpectedly");
         // Threads stop some time after the signal was sent, and may serve a request until then.
         let started = Instant::now();
         while is_paused && !is_stopped(id.trim()) {
-            assert!(started.elapsed() < START, "garage does not stop");
-            std::thread::park_timeout(LOOK);
+            assert!(started.elapsed() < START_TIMEOUT, "garage did not stop");
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
 }

@@ -1,6 +1,7 @@
-//! An S3 store for tests of processes: Garage if it is on the `PATH`, or else a store in memory.
+//! An S3 store for tests that run real processes. It uses Garage if that is on the `PATH`, and an in-memory
+//! store otherwise.
 //!
-//! No process of it outlives the test, even if the test is killed.
+//! None of its processes outlive the test, even if the test is killed.
 
 mod endpoint;
 mod garage;
@@ -13,23 +14,24 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 
-/// Linux gives none of these to outgoing connections, so a port stays free while its store is down.
+/// These ports are outside Linux's ephemeral range, so a store's port stays free while the store is down.
 const PORTS: Range<u64> = 10_000..30_000;
 /// How many ports are tried.
-const TRIES_MAX: u64 = 100;
+const MAX_PORT_ATTEMPTS: u64 = 100;
 
-/// A store with one bucket and one key, which speaks plain HTTP. Its objects go away with it.
+/// An S3 store with one bucket and one access key, served over plain HTTP. Its objects are deleted when it is
+/// dropped.
 ///
 /// # Panics
-/// Each method panics if the store does not do what it says.
+/// Every method panics if the operation fails.
 pub struct Bucket {
     address: SocketAddr,
-    engine: Mutex<Box<dyn Engine>>,
+    server: Mutex<Box<dyn BucketServer>>,
     objects: Option<MemoryObjects>,
 }
 
-/// What answers the requests. Each call does nothing if its state is reached already.
-trait Engine: Send {
+/// The server behind a bucket. Each method does nothing if the server is already in the requested state.
+trait BucketServer: Send {
     fn start(&mut self);
     fn kill(&mut self);
     fn set_paused(&mut self, is_paused: bool);
@@ -40,11 +42,11 @@ impl Bucket {
     pub const NAME: &str = "larder";
     /// The region of the store.
     pub const REGION: &str = "garage";
-    /// The id of the key.
+    /// The access key ID.
     pub const KEY_ID: &str = "GK0123456789abcdef01234567";
-    /// The secret of the key.
+    /// The secret access key.
     pub const SECRET: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2";
-    /// The variables that give the key to a program.
+    /// The environment variables that pass the access key to a process.
     pub const ENV: [(&str, &str); 2] =
         [("AWS_ACCESS_KEY_ID", Self::KEY_ID), ("AWS_SECRET_ACCESS_KEY", Self::SECRET)];
 
@@ -60,15 +62,15 @@ impl Bucket {
             return Self::in_memory(ip, MemoryObjects::new());
         }
         let address = free_address(ip);
-        Self { address, engine: Mutex::new(Box::new(Garage::new(address))), objects: None }
+        Self { address, server: Mutex::new(Box::new(Garage::new(address))), objects: None }
     }
 
-    /// Serves `objects`, with their faults and counts. Their names include the prefix. This store checks the
-    /// id of the key, but no signature.
+    /// Starts a store that serves `objects`, including their fault injection and counters. Object names
+    /// include the prefix. This store checks the access key ID, but not signatures.
     pub fn in_memory(ip: IpAddr, objects: MemoryObjects) -> Self {
         let address = free_address(ip);
-        let engine = Box::new(Endpoint::new(address, objects.clone()));
-        Self { address, engine: Mutex::new(engine), objects: Some(objects) }
+        let server = Box::new(Endpoint::new(address, objects.clone()));
+        Self { address, server: Mutex::new(server), objects: Some(objects) }
     }
 
     /// Returns where the store listens.
@@ -76,41 +78,41 @@ impl Bucket {
         self.address
     }
 
-    /// Returns the URL of a prefix, as `--copy` takes it.
+    /// Returns the URL of a prefix, in the form that `--backup` takes.
     pub fn url(&self, prefix: &str) -> String {
         Self::url_at(self.address, prefix)
     }
 
-    /// Returns the URL of a prefix behind another address, such as that of a relay.
+    /// Like `url`, but for reaching the store through another address, such as that of a relay.
     pub fn url_at(address: SocketAddr, prefix: &str) -> String {
         format!("s3://{}/{prefix}?endpoint=http://{address}&region={}", Self::NAME, Self::REGION)
     }
 
-    /// Returns the objects of a store in memory, and `None` for Garage.
+    /// Returns the objects of an in-memory store, or `None` if the store is Garage.
     pub fn objects(&self) -> Option<&MemoryObjects> {
         self.objects.as_ref()
     }
 
-    /// Ends the store as `kill -9` does. Its objects stay.
+    /// Kills the store, as `kill -9` does. Its objects are kept.
     pub fn kill(&self) {
-        self.engine.lock().kill();
+        self.server.lock().kill();
     }
 
-    /// Kills the store if it runs, starts it at the same address, and waits until it answers.
+    /// Kills the store if it is running, restarts it at the same address, and waits until it responds.
     pub fn restart(&self) {
-        let mut engine = self.engine.lock();
-        engine.kill();
-        engine.start();
+        let mut server = self.server.lock();
+        server.kill();
+        server.start();
     }
 
-    /// Stops the store as SIGSTOP does: connections stay open, and get no answer.
+    /// Pauses the store, as SIGSTOP does. Connections stay open but get no responses.
     pub fn pause(&self) {
-        self.engine.lock().set_paused(true);
+        self.server.lock().set_paused(true);
     }
 
-    /// Lets a paused store go on, also with the requests that have arrived meanwhile.
+    /// Resumes a paused store, which then handles the requests that arrived in the meantime.
     pub fn resume(&self) {
-        self.engine.lock().set_paused(false);
+        self.server.lock().set_paused(false);
     }
 }
 
@@ -121,10 +123,10 @@ impl Drop for Bucket {
 }
 
 fn free_address(ip: IpAddr) -> SocketAddr {
-    // Not the seed of the run: all tests have the same one.
+    // Do not use the test seed here, because all tests share it and would pick the same port.
     let random = RandomState::new();
-    let ports =
-        (0..TRIES_MAX).map(|number| PORTS.start + random.hash_one(number) % (PORTS.end - PORTS.start));
+    let ports = (0..MAX_PORT_ATTEMPTS)
+        .map(|number| PORTS.start + random.hash_one(number) % (PORTS.end - PORTS.start));
     let mut addresses = ports.map(|port| SocketAddr::new(ip, port as u16));
     addresses.find(|address| TcpListener::bind(address).is_ok()).expect("a port of this address is free")
 }

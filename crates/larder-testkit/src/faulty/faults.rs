@@ -1,5 +1,5 @@
-//! The faults that a test injects, and when they occur. Also counts what is read, so that a test can limit
-//! it.
+//! Controls which faults a test injects, and when. Also counts reads, so that a test can assert a bound on
+//! them.
 
 use larder_core::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
@@ -9,20 +9,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The calls that can be made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreCall {
-    /// [`ChunkStore::get`](crate::ChunkStore::get).
+    /// [`ChunkStore::get`](larder_store::ChunkStore::get).
     Get,
-    /// [`ChunkStore::put`](crate::ChunkStore::put).
+    /// [`ChunkStore::put`](larder_store::ChunkStore::put).
     Put,
-    /// [`ChunkStore::sync`](crate::ChunkStore::sync).
+    /// [`ChunkStore::sync`](larder_store::ChunkStore::sync).
     Sync,
-    /// [`Catalog::commit`](crate::Catalog::commit), before it has any effect.
+    /// [`Catalog::commit`](larder_store::Catalog::commit), before it has any effect.
     Commit,
-    /// The same, after it took effect: the caller gets an error although the commit succeeded.
-    CommitAnswer,
-    /// Calls of a catalog that read neither nodes nor records, such as
-    /// [`now`](crate::catalog::CatalogFeed::now).
+    /// A commit, after it has taken effect. The caller gets an error even though the commit succeeded.
+    CommitResponse,
+    /// Catalog calls that read neither nodes nor records, such as
+    /// [`latest_cursor`](larder_store::catalog::CatalogFeed::latest_cursor).
     State,
-    /// Every other call of a catalog that can fail.
+    /// Every other catalog call that can fail.
     Read,
 }
 
@@ -39,28 +39,28 @@ struct Rule {
 pub struct Faults {
     rules: Arc<Mutex<Vec<Rule>>>,
     /// The count that [`Faults::items_read`] returns.
-    items: Arc<AtomicU64>,
-    pub(super) after_queued: Arc<Meanwhile>,
-    pub(super) before_commit: Arc<Meanwhile>,
+    items_read: Arc<AtomicU64>,
+    pub(super) after_outbox_read: Arc<OneShotHook>,
+    pub(super) before_commit: Arc<OneShotHook>,
 }
 
-/// A closure that runs once between two steps of a caller, in place of a concurrent thread.
+/// A closure that runs once between two steps of a caller, to simulate a concurrent thread.
 #[derive(Default)]
-pub(super) struct Meanwhile(Mutex<Option<Box<dyn FnOnce() + Send>>>);
+pub(super) struct OneShotHook(Mutex<Option<Box<dyn FnOnce() + Send>>>);
 
-impl Meanwhile {
+impl OneShotHook {
     pub(super) fn run(&self) {
-        // Unlocked before the closure runs, which may call the catalog.
-        let act = self.0.lock().take();
-        if let Some(act) = act {
-            act();
+        // Release the lock before running the closure, because the closure may call the catalog.
+        let hook = self.0.lock().take();
+        if let Some(hook) = hook {
+            hook();
         }
     }
 }
 
-impl std::fmt::Debug for Meanwhile {
+impl std::fmt::Debug for OneShotHook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Meanwhile").field(&self.0.lock().is_some()).finish()
+        f.debug_tuple("OneShotHook").field(&self.0.lock().is_some()).finish()
     }
 }
 
@@ -70,31 +70,31 @@ impl Faults {
         self.rules.lock().push(Rule { call, passes, fails, kind });
     }
 
-    /// Runs `act` once, right after a mirror has next read its outbox. Simulates a concurrent change between
+    /// Runs `hook` once, right after a mirror has next read its outbox. Simulates a concurrent change between
     /// that read and the caller's next step.
-    pub fn after_next_queued(&self, act: Box<dyn FnOnce() + Send>) {
-        *self.after_queued.0.lock() = Some(act);
+    pub fn after_next_outbox_read(&self, hook: Box<dyn FnOnce() + Send>) {
+        *self.after_outbox_read.0.lock() = Some(hook);
     }
 
-    /// Runs `act` once, right before the next [`Catalog::commit`](crate::Catalog::commit). Simulates a
-    /// concurrent change between the caller's reads and its commit.
-    pub fn before_next_commit(&self, act: Box<dyn FnOnce() + Send>) {
-        *self.before_commit.0.lock() = Some(act);
+    /// Runs `hook` once, right before the next [`Catalog::commit`](larder_store::Catalog::commit). Simulates
+    /// a concurrent change between the caller's reads and its commit.
+    pub fn before_next_commit(&self, hook: Box<dyn FnOnce() + Send>) {
+        *self.before_commit.0.lock() = Some(hook);
     }
 
     /// Removes all faults.
-    pub fn heal(&self) {
+    pub fn clear(&self) {
         self.rules.lock().clear();
     }
 
-    /// Returns how much was read so far: each call of a catalog that reads, each entry or record of a page,
-    /// and each chunk whose presence was looked up.
+    /// Returns the number of items read so far. Each catalog read, each entry or record in a page, and each
+    /// chunk existence check counts as one.
     pub fn items_read(&self) -> u64 {
-        self.items.load(Ordering::Relaxed)
+        self.items_read.load(Ordering::Relaxed)
     }
 
-    pub(super) fn count(&self, items: usize) {
-        self.items.fetch_add(items as u64, Ordering::Relaxed);
+    pub(super) fn add_items_read(&self, items_read: usize) {
+        self.items_read.fetch_add(items_read as u64, Ordering::Relaxed);
     }
 
     pub(super) fn check(&self, call: StoreCall) -> Result<()> {

@@ -1,21 +1,24 @@
-//! A decorator that injects errors into a store or catalog, to test callers against a failing disk. The
-//! compiler does not ask for trait methods with a default. Pass them on here if a store has its own.
+//! A decorator that injects errors into a store or catalog, to test callers against a failing disk.
+//!
+//! Note that the compiler does not flag missing trait methods that have a default implementation. Any that a
+//! store overrides must be forwarded here explicitly.
 
 mod faults;
 
 pub use faults::{Faults, StoreCall};
 
-use crate::catalog::{
-    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
-    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, KnownSize, Location, OldVersion, Op,
-    Outbox, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord,
-};
-use crate::chunks::{ChunkStore, Lease, Put};
-use crate::kv::KeyValue;
-use crate::kv_catalog::{ApplyOps, Transactional, TxnHooks};
-use crate::locks::LockTable;
 use bytes::Bytes;
 use larder_core::{ChunkId, Name, Node, NodeId, Result, Timestamp};
+use larder_store::catalog::{
+    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
+    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location, OldVersion, Op, Outbox,
+    PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, SizeEstimate,
+    VersionedRecord,
+};
+use larder_store::chunks::{ChunkStore, Lease, PutOutcome};
+use larder_store::kv::KeyValue;
+use larder_store::kv_catalog::{ApplyOps, Transactional, TxnHooks};
+use larder_store::locks::LockTable;
 
 /// A store or catalog with injected faults.
 pub struct Faulty<S> {
@@ -30,21 +33,21 @@ impl<S> Faulty<S> {
     }
 
     fn read(&self) -> Result<&S> {
-        self.faults.count(1);
+        self.faults.add_items_read(1);
         self.faults.check(StoreCall::Read).map(|()| &self.inner)
     }
 
     /// Counts the items of a page that was read.
     fn counted<T>(&self, page: Vec<T>) -> Vec<T> {
-        self.faults.count(page.len());
+        self.faults.add_items_read(page.len());
         page
     }
 
-    fn committing(&self, commit: impl FnOnce() -> Result<Committed>) -> Result<Committed> {
+    fn commit_with_faults(&self, commit: impl FnOnce() -> Result<Committed>) -> Result<Committed> {
         self.faults.before_commit.run();
         self.faults.check(StoreCall::Commit)?;
         let committed = commit()?;
-        self.faults.check(StoreCall::CommitAnswer)?;
+        self.faults.check(StoreCall::CommitResponse)?;
         Ok(committed)
     }
 
@@ -68,13 +71,13 @@ impl<S: ChunkStore> ChunkStore for Faulty<S> {
         self.inner.prefetch(ids);
     }
 
-    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
+    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         self.faults.check(StoreCall::Put)?;
         self.inner.put(lease, id, body)
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
-        self.faults.count(ids.len());
+        self.faults.add_items_read(ids.len());
         self.inner.missing(ids)
     }
 
@@ -110,14 +113,14 @@ impl<S: Catalog> Catalog for Faulty<S> {
     }
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
-        self.committing(|| self.inner.commit(commit))
+        self.commit_with_faults(|| self.inner.commit(commit))
     }
 
-    crate::forward_catalog!(this => this.read()?;
-        node, lookup, lookup_here, names, xattr, xattrs, prepare
+    larder_store::forward_catalog!(this => this.read()?;
+        node, lookup, lookup_local, names, xattr, xattrs, prepare
     );
-    crate::forward_catalog!(this => this.state()?; new_id);
-    crate::forward_catalog!(this => this.inner; locks, outbox);
+    larder_store::forward_catalog!(this => this.state()?; new_id);
+    larder_store::forward_catalog!(this => this.inner; locks, outbox);
 }
 
 impl<S: Catalog> CatalogRecords for Faulty<S> {
@@ -125,29 +128,29 @@ impl<S: Catalog> CatalogRecords for Faulty<S> {
         self.read()?.records_page(table, after, limit).map(|page| self.counted(page))
     }
 
-    fn stored_page(
+    fn versioned_records_page(
         &self,
         scan: &RecordScan,
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<Vec<(RecordCursor, VersionedRecord)>> {
-        self.read()?.stored_page(scan, after, limit).map(|page| self.counted(page))
+        self.read()?.versioned_records_page(scan, after, limit).map(|page| self.counted(page))
     }
 
-    crate::forward_catalog!(this => this.read()?; record, stored);
+    larder_store::forward_catalog!(this => this.read()?; record, versioned_record);
 }
 
 impl<S: Catalog> CatalogHistory for Faulty<S> {
-    crate::forward_catalog!(this => this.read()?;
-        versions_page, deleted_page, deleted_as, all_deleted, author_at, next_lost_name, each_past_change,
-        moved_away, arrivals
+    larder_store::forward_catalog!(this => this.read()?;
+        versions_page, deleted_page, deletions_at, all_deleted, author_at, next_removed_name, for_each_past_change,
+        former_names, arrivals
     );
 }
 
 impl<S: Catalog> CatalogFeed for Faulty<S> {
-    crate::forward_catalog!(this => this.read()?; changes, stamps);
+    larder_store::forward_catalog!(this => this.read()?; changes, change_tokens);
 
-    crate::forward_catalog!(this => this.state()?; now);
+    larder_store::forward_catalog!(this => this.state()?; latest_cursor);
 }
 
 impl<S: Catalog> CatalogOverview for Faulty<S> {
@@ -155,16 +158,16 @@ impl<S: Catalog> CatalogOverview for Faulty<S> {
         self.read()?.all_names(after, limit).map(|page| self.counted(page))
     }
 
-    crate::forward_catalog!(this => this.read()?;
+    larder_store::forward_catalog!(this => this.read()?;
         first_xattrs_from, first_node_from, newest_ctime, used_bytes
     );
 
-    crate::forward_catalog!(this => this.state()?; was_given, counts, known_size);
+    larder_store::forward_catalog!(this => this.state()?; was_id_assigned, counts, estimate_size);
 }
 
 impl<S: Transactional> Transactional for Faulty<S> {
     fn transact(&self, commit: Commit, hooks: &dyn TxnHooks, apply: &mut ApplyOps<'_>) -> Result<Committed> {
-        self.committing(|| self.inner.transact(commit, hooks, apply))
+        self.commit_with_faults(|| self.inner.transact(commit, hooks, apply))
     }
 
     fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
@@ -173,7 +176,7 @@ impl<S: Transactional> Transactional for Faulty<S> {
 
     fn pairs(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
         let pairs = self.read()?.pairs(prefix, after, limit)?;
-        self.faults.after_queued.run();
+        self.faults.after_outbox_read.run();
         Ok(pairs)
     }
 }
@@ -181,37 +184,39 @@ impl<S: Transactional> Transactional for Faulty<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::Durability;
-    use crate::kv_catalog::KvCatalog;
-    use crate::log::{LogParts, LogSettings, LogStore};
-    use crate::memory::{MemoryChunks, MemoryKv};
-    use crate::{Capacity, CapacityStore};
     use larder_core::ErrorKind;
+    use larder_store::catalog::Durability;
+    use larder_store::kv_catalog::KvCatalog;
+    use larder_store::log::{LogDeps, LogSettings, LogStore};
+    use larder_store::memory::{MemoryChunks, MemoryKv};
+    use larder_store::{Capacity, CapacityStore};
     use std::sync::Arc;
 
     #[test]
-    fn catalog_calls_with_a_default_reach_the_catalog_below() {
+    fn forwards_catalog_methods_that_have_a_default() {
         let index = MemoryKv::default();
-        let below = Faults::default();
+        let inner_faults = Faults::default();
         let catalog = KvCatalog::open(index, Timestamp(0), (0, 0)).expect("the catalog opens");
-        let catalog = Faulty::new(Faulty::new(catalog, below.clone()), Faults::default());
-        below.fail(StoreCall::Read, 0, 1, ErrorKind::Unavailable);
-        assert_eq!(catalog.prepare(&[]).expect_err("the catalog below fails").kind(), ErrorKind::Unavailable);
+        let catalog = Faulty::new(Faulty::new(catalog, inner_faults.clone()), Faults::default());
+        inner_faults.fail(StoreCall::Read, 0, 1, ErrorKind::Unavailable);
+        assert_eq!(catalog.prepare(&[]).expect_err("the inner catalog fails").kind(), ErrorKind::Unavailable);
     }
 
     #[test]
-    fn available_space_comes_from_the_store_below() {
+    fn forwards_available_bytes() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let settings = LogSettings { reserve_bytes: 1 << 20, ..LogSettings::default() };
-        let parts = LogParts { boot_id: String::new(), random: |buf| buf.fill(7), key: None, trace: None };
-        let store = LogStore::open(folder.path(), settings, &parts).expect("the store opens");
-        let store =
-            Faulty::new(CapacityStore::own(store, Arc::new(Capacity::new(u64::MAX))), Faults::default());
+        let deps = LogDeps { boot_id: String::new(), random: |buf| buf.fill(7), key: None, trace: None };
+        let store = LogStore::open(folder.path(), settings, &deps).expect("the store opens");
+        let store = Faulty::new(
+            CapacityStore::for_local_writes(store, Arc::new(Capacity::new(u64::MAX))),
+            Faults::default(),
+        );
         assert!(store.available_bytes().expect("the free space is known").is_some());
     }
 
     #[test]
-    fn entries_and_looked_up_chunks_are_counted() {
+    fn counts_entries_and_chunk_lookups() {
         let faults = Faults::default();
         let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
         let catalog = Faulty::new(catalog, faults.clone());
@@ -220,25 +225,31 @@ mod tests {
         let ops = (0..3).map(record).collect();
         let at = Timestamp(1);
         catalog
-            .commit(Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process })
+            .commit(Commit {
+                at,
+                op_id: None,
+                preconditions: Vec::new(),
+                ops,
+                durability: Durability::Process,
+            })
             .expect("the records are written");
         let before = faults.items_read();
         assert_eq!(catalog.records_page(table, None, 9).expect("the records are readable").len(), 3);
         let chunks = Faulty::new(MemoryChunks::default(), faults.clone());
-        chunks.missing(&[ChunkId([1; 32]), ChunkId([2; 32])]).expect("the index answers");
+        chunks.missing(&[ChunkId([1; 32]), ChunkId([2; 32])]).expect("the index lookup succeeds");
         // The call itself counts, too.
         assert_eq!(faults.items_read() - before, 1 + 3 + 2);
     }
 
     #[test]
-    fn calls_fail_as_often_as_the_rule_says() {
+    fn fails_the_configured_number_of_calls() {
         let faults = Faults::default();
         let store = Faulty::new(MemoryChunks::default(), faults.clone());
         faults.fail(StoreCall::Sync, 1, 2, ErrorKind::NoSpace);
         let outcomes: Vec<bool> = (0..5).map(|_| store.sync().is_ok()).collect();
         assert_eq!(outcomes, [true, false, false, true, true]);
         faults.fail(StoreCall::Sync, 0, 1, ErrorKind::Unavailable);
-        faults.heal();
+        faults.clear();
         assert!(store.sync().is_ok());
     }
 }

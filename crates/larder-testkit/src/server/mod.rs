@@ -1,4 +1,4 @@
-//! A server in the test process. Tests of devices use it as their `Origin`, without HTTP.
+//! An in-process fake server. Device tests use it as their `Origin`, without going through HTTP.
 
 mod entries;
 
@@ -7,9 +7,9 @@ use larder_core::{
     ChunkId, Error, ErrorKind, Location, Name, NodeContent, NodeId, NodeKind, NodeWithXattrs, Result,
     Timestamp,
 };
-use larder_protocol::{
-    FETCHED_MAX, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, Refused, RemoteChange,
-    RemoteProject, RulesRecord, WaitOutcome,
+use larder_device_proto::{
+    FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome, PushRejection,
+    RemoteChange, RemoteProject, RulesRecord, WaitOutcome,
 };
 use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink};
 use larder_store::memory::MemoryKv;
@@ -23,64 +23,65 @@ use std::time::Duration;
 const ROOT: NodeId = NodeId::ROOT;
 
 /// A change that happens between a request and its response.
-pub type Meanwhile = Box<dyn FnOnce(&Server) + Send>;
+pub type ServerHook = Box<dyn FnOnce(&Server) + Send>;
 
-/// A request that a test may let fail.
+/// A request that a test can make fail.
 #[derive(Clone, Copy, Debug)]
 pub enum Request<'a> {
-    /// For the project, or for the entries of a folder.
+    /// A request for the project, or for the entries of a folder.
     Names,
-    /// With new chunks.
+    /// An upload of new chunks.
     Chunks,
-    /// With this entry.
+    /// A push of this outbox entry.
     Entry(&'a OutboxEntry),
 }
 
-/// Returns the error for each request that fails.
+/// A callback that runs for each request, and makes it fail by returning an error.
 pub type Fault = Box<dyn FnMut(Request<'_>) -> Result<()> + Send>;
 
-/// Looks at the project of a server.
-pub type Look = Box<dyn FnMut(&KvCatalog) + Send>;
+/// A callback that inspects the server's catalog.
+pub type CommitObserver = Box<dyn FnMut(&KvCatalog) + Send>;
 
-/// A server in the test process.
+/// An in-process fake server with one project. Its public fields control its behavior.
 pub struct Server {
-    /// The project.
+    /// The project's catalog.
     pub catalog: KvCatalog,
     time: AtomicU64,
-    asked: AtomicUsize,
+    request_count: AtomicUsize,
     /// Runs once, between reading a page and returning it.
-    pub meanwhile: Mutex<Option<Meanwhile>>,
+    pub after_listing: Mutex<Option<ServerHook>>,
     /// Runs once, between applying changes and reading their result.
-    pub after_push: Mutex<Option<Meanwhile>>,
+    pub after_push: Mutex<Option<ServerHook>>,
     /// Nodes that another client has locked.
     pub locked: Mutex<Vec<NodeId>>,
-    /// Decides which requests fail; `None` if the server works.
+    /// Decides which requests fail. If `None`, no request fails.
     pub fault: Mutex<Option<Fault>>,
-    /// No request for names arrives, and devices are asked to request ids in an hour.
-    pub is_cut_off: AtomicBool,
+    /// If set, name lookups and listings fail, and requests for ID ranges are told to retry in an hour.
+    pub is_unreachable: AtomicBool,
     /// The feed rejects this cursor as too old.
-    pub forgotten: Mutex<Option<Cursor>>,
+    pub expired_cursor: Mutex<Option<Cursor>>,
     ranges: AtomicU32,
     /// Every node that a device ever created.
-    pub made: Mutex<Vec<NodeId>>,
+    pub created: Mutex<Vec<NodeId>>,
     /// The content of files.
     pub chunks: ServedChunks,
-    /// Chunks that it reports as missing until a device sends them, although files have them.
-    pub disowned: Mutex<Vec<ChunkId>>,
-    /// The file whose chunks another device holds: contents that are made from it may lack them.
-    pub held: Mutex<Option<NodeId>>,
-    /// The contents that devices have reported to hold.
-    pub reported: Mutex<Vec<HeldFile>>,
-    /// Chunks that it sends only as parts of these files.
-    pub parts: Mutex<HashMap<ChunkId, NodeId>>,
-    /// It keeps the chunks that devices send, and reports all others as missing.
-    pub is_storing: AtomicBool,
-    /// Devices may create nothing.
+    /// Chunks that are reported as missing until a device uploads them, even though files refer to them.
+    pub missing_chunks: Mutex<Vec<ChunkId>>,
+    /// A file that is hosted by another device. Content derived from it may refer to chunks that the server
+    /// lacks.
+    pub hosted_file: Mutex<Option<NodeId>>,
+    /// The files that devices have reported hosting.
+    pub hosted_files: Mutex<Vec<HostedFile>>,
+    /// Chunks that are served only when requested as part of the given file.
+    pub chunk_files: Mutex<HashMap<ChunkId, NodeId>>,
+    /// If set, the server stores the chunks that devices upload, and reports all others as missing.
+    pub stores_chunks: AtomicBool,
+    /// If set, devices may not create anything.
     pub is_read_only: AtomicBool,
-    /// The next changes are applied, but their answer does not arrive.
-    pub loses_answer: AtomicBool,
-    /// Looks at the project after each commit of a device.
-    pub on_commit: Mutex<Option<Look>>,
+    /// If set, the next push is applied but its response is lost.
+    pub loses_response: AtomicBool,
+    /// Called with the catalog after each commit by a device.
+    pub on_commit: Mutex<Option<CommitObserver>>,
 }
 
 impl Server {
@@ -90,41 +91,43 @@ impl Server {
         Arc::new(Self {
             catalog,
             time: AtomicU64::new(1),
-            asked: AtomicUsize::new(0),
-            meanwhile: Mutex::default(),
+            request_count: AtomicUsize::new(0),
+            after_listing: Mutex::default(),
             after_push: Mutex::default(),
             locked: Mutex::default(),
             fault: Mutex::default(),
-            is_cut_off: AtomicBool::new(false),
-            forgotten: Mutex::default(),
+            is_unreachable: AtomicBool::new(false),
+            expired_cursor: Mutex::default(),
             ranges: AtomicU32::new(0),
-            made: Mutex::default(),
+            created: Mutex::default(),
             chunks: ServedChunks::default(),
-            disowned: Mutex::default(),
-            held: Mutex::default(),
-            reported: Mutex::default(),
-            parts: Mutex::default(),
-            is_storing: AtomicBool::new(false),
+            missing_chunks: Mutex::default(),
+            hosted_file: Mutex::default(),
+            hosted_files: Mutex::default(),
+            chunk_files: Mutex::default(),
+            stores_chunks: AtomicBool::new(false),
             is_read_only: AtomicBool::new(false),
-            loses_answer: AtomicBool::new(false),
+            loses_response: AtomicBool::new(false),
             on_commit: Mutex::default(),
         })
     }
 
-    /// Sets the clock, which advances by a nanosecond with each change. At first, it is 1970.
+    /// Sets the clock, which starts at the Unix epoch and advances by one nanosecond with each change.
     pub fn set_clock(&self, now: Timestamp) {
         self.time.store(now.0 as u64, Ordering::Relaxed);
     }
 
-    /// Commits an operation at the server.
+    /// Commits an operation on the server.
     pub fn run(&self, op: Op) -> Result<()> {
         let at = Timestamp(self.time.fetch_add(1, Ordering::Relaxed) as i64 + 1);
         let durability = Durability::Process;
-        self.catalog.commit(Commit { at, op_id: None, expect: vec![], ops: vec![op], durability }).map(drop)
+        self.catalog
+            .commit(Commit { at, op_id: None, preconditions: vec![], ops: vec![op], durability })
+            .map(drop)
     }
 
-    /// Creates a file or folder at the server.
-    pub fn make(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
+    /// Creates a file or folder on the server.
+    pub fn create(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
         let content =
             if kind == NodeKind::File { NodeContent::File(Default::default()) } else { NodeContent::None };
         let id = self.catalog.new_id().expect("an id is reserved");
@@ -135,10 +138,10 @@ impl Server {
         id
     }
 
-    /// Deletes a file, or a folder with its contents, at the server.
+    /// Deletes a file, or a folder with its contents, on the server.
     pub fn remove(&self, parent: NodeId, text: &str) {
         let name = Name::new(text).expect("the name is valid");
-        self.run(Op::Unlink { parent, name, what: Unlink::Tree }).expect("the change is committed");
+        self.run(Op::Unlink { parent, name, mode: Unlink::Tree }).expect("the change is committed");
     }
 
     /// Purges up to `limit` old versions and deleted nodes: the versions first, then the deepest nodes.
@@ -148,25 +151,25 @@ impl Server {
         self.run(purge).expect("the change is committed");
     }
 
-    fn described(&self, id: NodeId) -> Result<NodeWithXattrs> {
+    fn node_with_xattrs(&self, id: NodeId) -> Result<NodeWithXattrs> {
         let node = self.catalog.node(id)?;
         let names = self.catalog.xattrs(id)?;
         let xattrs = names.into_iter().map(|name| Ok((name.clone(), self.catalog.xattr(id, &name)?)));
         Ok(NodeWithXattrs::new(node, xattrs.collect::<Result<_>>()?))
     }
 
-    /// Returns the node that a name leads to at the server.
-    pub fn named(&self, parent: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
+    /// Looks up a name on the server.
+    pub fn lookup(&self, parent: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
         match self.catalog.lookup(parent, name) {
-            Ok(node) => self.described(node.id).map(Some),
+            Ok(node) => self.node_with_xattrs(node.id).map(Some),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Returns the number of requests so far.
-    pub fn asked(&self) -> usize {
-        self.asked.load(Ordering::Relaxed)
+    pub fn request_count(&self) -> usize {
+        self.request_count.load(Ordering::Relaxed)
     }
 
     /// Returns true if neither the node nor a folder above it is deleted.
@@ -175,94 +178,103 @@ impl Server {
         id == ROOT || names().iter().any(|(folder, _)| self.is_alive(*folder))
     }
 
-    /// Returns the present state of names and nodes. A node that comes with a name is not repeated.
-    fn news(&self, names: BTreeSet<Location>, mut nodes: BTreeSet<NodeId>) -> Result<Vec<RemoteChange>> {
-        let mut news = Vec::new();
+    /// Returns the current state of the given names and nodes. A node that is already reported with a name is
+    /// not repeated.
+    fn current_state(
+        &self,
+        names: BTreeSet<Location>,
+        mut nodes: BTreeSet<NodeId>,
+    ) -> Result<Vec<RemoteChange>> {
+        let mut current_state = Vec::new();
         for (parent, name) in names {
-            let node = self.named(parent, &name)?.map(Box::new);
-            nodes.retain(|id| node.as_ref().is_none_or(|named| named.node.id != *id));
-            news.push(RemoteChange::Name { parent, name, node });
+            let node = self.lookup(parent, &name)?.map(Box::new);
+            nodes.retain(|id| node.as_ref().is_none_or(|lookup| lookup.node.id != *id));
+            current_state.push(RemoteChange::Name { parent, name, node });
         }
-        news.extend(nodes.into_iter().map(|id| match self.described(id) {
+        current_state.extend(nodes.into_iter().map(|id| match self.node_with_xattrs(id) {
             Ok(node) if self.is_alive(id) => RemoteChange::Node(Box::new(node)),
             _ => RemoteChange::Gone(id),
         }));
-        Ok(news)
+        Ok(current_state)
     }
 
     fn check(&self, request: Request<'_>) -> Result<()> {
         self.fault.lock().as_mut().map_or(Ok(()), |fault| fault(request))
     }
 
-    fn ask(&self) {
-        self.asked.fetch_add(1, Ordering::Relaxed);
+    fn count_request(&self) {
+        self.request_count.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn reach(&self) -> Result<()> {
-        self.ask();
-        if self.is_cut_off.load(Ordering::Relaxed) { Err(Error::unavailable("the server")) } else { Ok(()) }
+    fn check_reachable(&self) -> Result<()> {
+        self.count_request();
+        if self.is_unreachable.load(Ordering::Relaxed) {
+            Err(Error::unavailable("the server"))
+        } else {
+            Ok(())
+        }
     }
 }
 
 impl Origin for Server {
     fn project(&self) -> Result<RemoteProject> {
-        self.ask();
+        self.count_request();
         self.check(Request::Names)?;
-        Ok(RemoteProject { root: self.described(ROOT)?, cursor: self.catalog.now()? })
+        Ok(RemoteProject { root: self.node_with_xattrs(ROOT)?, cursor: self.catalog.latest_cursor()? })
     }
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
-        self.reach()?;
+        self.check_reachable()?;
         self.check(Request::Names)?;
         let mut listed = self.catalog.list(folder, after, limit + 1)?;
         let more = listed.len() > limit;
         listed.truncate(limit);
         let next = listed.last().filter(|_| more).map(|entry| entry.name.clone());
-        let entries = listed.into_iter().map(|entry| Ok((entry.name, self.described(entry.node.id)?)));
+        let entries = listed.into_iter().map(|entry| Ok((entry.name, self.node_with_xattrs(entry.node.id)?)));
         let page = FolderPage { entries: entries.collect::<Result<_>>()?, next };
-        let meanwhile = self.meanwhile.lock().take();
-        meanwhile.into_iter().for_each(|change| change(self));
+        let hook = self.after_listing.lock().take();
+        hook.into_iter().for_each(|change| change(self));
         Ok(page)
     }
 
-    fn find(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
-        self.reach()?;
-        self.named(folder, name)
+    fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
+        self.check_reachable()?;
+        self.lookup(folder, name)
     }
 
     fn chunks(
         &self,
-        of: NodeId,
+        file_id: NodeId,
         ids: &[ChunkId],
-        cancel: &larder_protocol::Cancel,
-        arrived: &mut dyn FnMut(usize, Option<bytes::Bytes>) -> Result<()>,
+        cancel: &larder_device_proto::Cancel,
+        on_chunk: &mut dyn FnMut(usize, Option<bytes::Bytes>) -> Result<()>,
     ) -> Result<()> {
-        if ids.len() > FETCHED_MAX {
+        if ids.len() > MAX_FETCH_CHUNKS {
             return Err(Error::invalid("too many chunks in one request"));
         }
-        let parts = self.parts.lock().clone();
-        self.chunks.send(ids, cancel, &mut |at, body| {
-            let is_part = parts.get(&ids[at]).is_none_or(|file| *file == of);
-            arrived(at, body.filter(|_| is_part))
+        let chunk_files = self.chunk_files.lock().clone();
+        self.chunks.send(ids, cancel, &mut |index, body| {
+            let belongs_to_file = chunk_files.get(&ids[index]).is_none_or(|file| *file == file_id);
+            on_chunk(index, body.filter(|_| belongs_to_file))
         })
     }
 
     fn file_chunks(
         &self,
         wanted: &[FileChunk],
-        arrived: &mut dyn FnMut(usize, Option<bytes::Bytes>) -> Result<()>,
+        on_chunk: &mut dyn FnMut(usize, Option<bytes::Bytes>) -> Result<()>,
     ) -> Result<()> {
         let ids: Vec<ChunkId> = wanted.iter().map(|chunk| chunk.id).collect();
-        self.chunks(ROOT, &ids, &larder_protocol::Cancel::new(), arrived)
+        self.chunks(ROOT, &ids, &larder_device_proto::Cancel::new(), on_chunk)
     }
 
-    fn received(&self) -> u64 {
-        (self.asked() + self.chunks.sent()) as u64
+    fn received_counter(&self) -> u64 {
+        (self.request_count() + self.chunks.sent()) as u64
     }
 
     fn changes(&self, after: &Cursor, limit: usize) -> Result<FeedPage> {
-        self.ask();
-        if self.forgotten.lock().as_ref() == Some(after) {
+        self.count_request();
+        if self.expired_cursor.lock().as_ref() == Some(after) {
             return Err(Error::conflict("the cursor is older than the feed"));
         }
         let (changes, cursor) = self.catalog.changes(after, limit)?;
@@ -271,8 +283,8 @@ impl Origin for Server {
         let mut nodes = BTreeSet::new();
         for change in changes {
             match change {
-                CatalogChange::Named { parent, name, node }
-                | CatalogChange::Unnamed { parent, name, node } => {
+                CatalogChange::Linked { parent, name, node }
+                | CatalogChange::Unlinked { parent, name, node } => {
                     // A change of a name also changes its folder and its node.
                     nodes.extend([parent, node]);
                     names.insert((parent, name));
@@ -281,23 +293,24 @@ impl Origin for Server {
                 CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
             }
         }
-        Ok(FeedPage { news: self.news(names, nodes)?, cursor, more, space: None })
+        Ok(FeedPage { changes: self.current_state(names, nodes)?, cursor, more, space: None })
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
         if self.is_read_only.load(Ordering::Relaxed) {
             return Err(Error::denied("a viewer may only read"));
         }
-        let disowned = self.disowned.lock();
-        let is_storing = self.is_storing.load(Ordering::Relaxed);
-        let is_missing = |id: &&ChunkId| disowned.contains(id) || (is_storing && !self.chunks.has(id));
+        let missing_chunks = self.missing_chunks.lock();
+        let stores_chunks = self.stores_chunks.load(Ordering::Relaxed);
+        let is_missing =
+            |id: &&ChunkId| missing_chunks.contains(id) || (stores_chunks && !self.chunks.has(id));
         Ok(ids.iter().filter(is_missing).copied().collect())
     }
 
-    fn send(&self, bodies: &[bytes::Bytes]) -> Result<()> {
+    fn upload(&self, bodies: &[bytes::Bytes]) -> Result<()> {
         self.check(Request::Chunks)?;
-        self.disowned.lock().retain(|id| bodies.iter().all(|body| ChunkId::from_body(body) != *id));
-        if self.is_storing.load(Ordering::Relaxed) {
+        self.missing_chunks.lock().retain(|id| bodies.iter().all(|body| ChunkId::from_body(body) != *id));
+        if self.stores_chunks.load(Ordering::Relaxed) {
             for body in bodies {
                 self.chunks.add(body.clone());
             }
@@ -305,62 +318,62 @@ impl Origin for Server {
         Ok(())
     }
 
-    fn hold(&self, files: &[HeldFile], _: larder_core::KeepHeld) -> Result<()> {
-        self.reported.lock().extend_from_slice(files);
+    fn register_hosted(&self, files: &[HostedFile], _: larder_core::KeepHosted) -> Result<()> {
+        self.hosted_files.lock().extend_from_slice(files);
         Ok(())
     }
 
-    fn push(&self, entries: &[OutboxEntry]) -> Result<Pushed> {
-        self.ask();
-        let (done, refused) = self.apply_entries(entries);
+    fn push(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
+        self.count_request();
+        let (applied, rejected) = self.apply_entries(entries);
         let mut names = BTreeSet::new();
         let mut nodes = BTreeSet::new();
-        for step in entries.iter().take(done + 1).flat_map(|entry| &entry.steps) {
-            let touched = step.touches();
+        for step in entries.iter().take(applied + 1).flat_map(|entry| &entry.steps) {
+            let touched = step.touched();
             names.extend(touched.names);
             nodes.extend(touched.nodes);
         }
-        let meanwhile = self.after_push.lock().take();
-        meanwhile.into_iter().for_each(|change| change(self));
-        if self.loses_answer.swap(false, Ordering::Relaxed) {
-            return Err(Error::unavailable("the answer was lost"));
+        let hook = self.after_push.lock().take();
+        hook.into_iter().for_each(|change| change(self));
+        if self.loses_response.swap(false, Ordering::Relaxed) {
+            return Err(Error::unavailable("the response was lost"));
         }
-        let mut news = self.news(names, nodes.clone())?;
-        // Unlike the feed, the answer says so if a folder above a node is deleted.
-        news.extend(nodes.into_iter().filter(|id| !self.is_alive(*id)).map(RemoteChange::Gone));
-        Ok(Pushed { done, refused: refused.map(Refused::Failed), news, cursor: None })
+        let mut changes = self.current_state(names, nodes.clone())?;
+        // Unlike the change feed, the response also reports nodes whose ancestor folder was deleted.
+        changes.extend(nodes.into_iter().filter(|id| !self.is_alive(*id)).map(RemoteChange::Gone));
+        Ok(PushOutcome { applied, rejected: rejected.map(PushRejection::Failed), changes, cursor: None })
     }
 
-    fn push_held(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<Pushed> {
-        let lacks = self.disowned.lock().clone();
-        let held = *self.held.lock();
-        let is_made = |step: &OutboxStep| match step {
-            OutboxStep::Content { node, .. } if held == Some(*node) => true,
-            _ => held.is_some_and(|file| sources.contains(&file)),
+    fn push_hosted(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<PushOutcome> {
+        let missing = self.missing_chunks.lock().clone();
+        let hosted_file = *self.hosted_file.lock();
+        let is_derived = |step: &OutboxStep| match step {
+            OutboxStep::Content { node, .. } if hosted_file == Some(*node) => true,
+            _ => hosted_file.is_some_and(|file| sources.contains(&file)),
         };
-        if lacks.is_empty() || entries.iter().flat_map(|entry| &entry.steps).all(is_made) {
+        if missing.is_empty() || entries.iter().flat_map(|entry| &entry.steps).all(is_derived) {
             return self.push(entries);
         }
-        Ok(Pushed { refused: Some(Refused::Lacks(lacks)), ..Pushed::default() })
+        Ok(PushOutcome { rejected: Some(PushRejection::MissingChunks(missing)), ..PushOutcome::default() })
     }
 
-    fn range(&self) -> Result<u32> {
+    fn reserve_id_range(&self) -> Result<u32> {
         if self.is_read_only.load(Ordering::Relaxed) {
-            self.ask();
+            self.count_request();
             return Err(Error::denied("a viewer may only read"));
         }
-        if self.is_cut_off.load(Ordering::Relaxed) {
+        if self.is_unreachable.load(Ordering::Relaxed) {
             return Err(Error::unavailable("the server").with_retry_after(Some(Duration::from_secs(3600))));
         }
         Ok(self.ranges.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    fn end(&self) {
-        self.chunks.end();
+    fn shut_down(&self) {
+        self.chunks.shut_down();
     }
 
     fn wait(&self, after: &Cursor, _: u64, _: Duration) -> Result<WaitOutcome> {
-        Ok(WaitOutcome { changes: self.catalog.now()? != *after, rules: false })
+        Ok(WaitOutcome { has_changes: self.catalog.latest_cursor()? != *after, rules_changed: false })
     }
 
     fn rules(&self, _: Option<&str>) -> Result<RulesRecord> {

@@ -1,12 +1,12 @@
-//! Stamps of folders: numbers that change whenever something below the folder changes. A client compares them
-//! to see whether its listing is still current.
+//! Folder change tokens: numbers that change whenever anything below a folder changes. Clients compare them
+//! to see whether a listing is still current.
 //!
-//! Commits do not update stamps. Each read applies the new entries of the change feed, and gives all
-//! ancestors of the changed nodes a new stamp. New stamps are in memory, and are stored some thousand at a
-//! time. After a restart, the feed is read again from the stored position, and the same folders get later
-//! stamps.
+//! Commits do not update tokens. Instead, each read processes the new change feed entries and gives all
+//! ancestors of the changed nodes a new token. New tokens are kept in memory and persisted in batches of a
+//! few thousand. After a restart, the feed is replayed from the persisted position, and the same folders get
+//! newer tokens.
 //!
-//! See `docs/decisions/0220-folders-get-stamps-when-they-are-read.md`.
+//! See `docs/decisions/0220-lazy-folder-change-tokens.md`.
 
 use super::{KvCatalog, keys};
 use crate::catalog::{Catalog, CatalogChange, Cursor};
@@ -15,150 +15,151 @@ use larder_core::{ErrorKind, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 
-/// The most changes that are followed in one step, and the most that may be new when the last step begins.
-const CHANGES_AT_ONCE: usize = 1024;
-/// The most steps for one reader. If there are more changes, all folders count as changed: clients then list
-/// them again, which takes less time than to follow millions of changes.
-const STEPS_MAX: usize = 256;
-/// The most new stamps, and the most followed changes, that are not stored: 100 KB of stamps.
-const UNSTORED_MAX: usize = 4096;
+/// The maximum number of changes read per step. The final step begins once fewer than this many remain.
+const CHANGES_PER_STEP: usize = 1024;
+/// The maximum number of steps per reader. If there are more changes, all folders are treated as changed,
+/// because having clients list them again is faster than processing millions of changes.
+const MAX_STEPS: usize = 256;
+/// The state is persisted once this many new tokens (about 100 KB) or processed changes have accumulated.
+const PERSIST_THRESHOLD: usize = 4096;
 
-/// The state of the stamps after the applied part of the change feed.
+/// The state of the change tokens after the processed part of the feed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct StampState {
-    /// The end of the applied part.
-    until: Cursor,
-    /// The last stamp that a folder got.
-    last: u64,
-    /// The stamp of the folders that have no later one.
-    least: u64,
+struct TokenState {
+    /// The feed position processed so far.
+    cursor: Cursor,
+    /// The last token issued.
+    last_token: u64,
+    /// The token of every folder that has no newer token.
+    min_token: u64,
 }
 
-impl StampState {
-    /// Returns a stamp that no folder has had. It is at least the time in microseconds: a server that was
-    /// restored from a backup must not repeat the stamps that it gave since.
-    fn next(&mut self, at: Timestamp) -> u64 {
+impl TokenState {
+    /// Returns a token that no folder has had. It is at least the current time in microseconds, so that a
+    /// server restored from a backup does not reissue tokens that it issued after the backup.
+    fn issue(&mut self, at: Timestamp) -> u64 {
         let now = u64::try_from(at.0 / 1000).unwrap_or_default();
-        self.last = now.max(self.last.saturating_add(1));
-        self.last
+        self.last_token = now.max(self.last_token.saturating_add(1));
+        self.last_token
     }
 }
 
-/// The state between two readers.
+/// The in-memory state shared by readers.
 #[derive(Default)]
-pub(super) struct Stamps {
-    /// `None` before the first reader.
-    followed: Option<StampState>,
-    /// The stamps that are not stored yet.
+pub(super) struct ChangeTokens {
+    /// `None` until tokens are first read.
+    state: Option<TokenState>,
+    /// Tokens that have not been persisted yet.
     recent: HashMap<NodeId, u64>,
-    /// The number of changes that were followed since `followed` was stored.
-    changes: usize,
+    /// The number of changes processed since `state` was persisted.
+    unpersisted_changes: usize,
 }
 
 impl KvCatalog {
-    /// Implements [`stamps`](crate::catalog::CatalogFeed::stamps).
-    pub(super) fn stamps_at(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
-        for _ in 0..STEPS_MAX {
-            // Between two steps, another reader may go on, which needs the same changes.
-            let stamps = &mut *self.stamps.lock();
-            if self.follow_feed(stamps, at)? {
-                return self.stamps_of(stamps, folders);
+    /// Implements [`change_tokens`](crate::catalog::CatalogFeed::change_tokens).
+    pub(super) fn read_change_tokens(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
+        for _ in 0..MAX_STEPS {
+            // The lock is released between steps, so that another reader that needs the same changes can
+            // continue the work.
+            let tokens = &mut *self.change_tokens.lock();
+            if self.catch_up(tokens, at)? {
+                return self.folder_tokens(tokens, folders);
             }
         }
-        let stamps = &mut *self.stamps.lock();
-        self.renew_all(stamps, at)?;
-        self.stamps_of(stamps, folders)
+        let tokens = &mut *self.change_tokens.lock();
+        self.invalidate_all_tokens(tokens, at)?;
+        self.folder_tokens(tokens, folders)
     }
 
-    /// Gives new stamps for the next changes of the feed. Returns true if there are no later ones.
-    fn follow_feed(&self, stamps: &mut Stamps, at: Timestamp) -> Result<bool> {
-        if stamps.followed.is_none() {
-            let stored = self.kv.get(keys::FOLLOWED)?;
-            stamps.followed = stored.map(|bytes| keys::decode(&bytes)).transpose()?;
+    /// Issues new tokens for the next batch of changes. Returns true at the end of the feed.
+    fn catch_up(&self, tokens: &mut ChangeTokens, at: Timestamp) -> Result<bool> {
+        if tokens.state.is_none() {
+            let stored = self.kv.get(keys::CHANGE_TOKEN_CURSOR)?;
+            tokens.state = stored.map(|bytes| keys::decode(&bytes)).transpose()?;
         }
-        let Some(followed) = &stamps.followed else {
-            self.renew_all(stamps, at)?;
+        let Some(state) = &tokens.state else {
+            self.invalidate_all_tokens(tokens, at)?;
             return Ok(true);
         };
-        let found = self.kv.changes(&followed.until, CHANGES_AT_ONCE);
-        match found.and_then(|(changes, until)| self.follow(stamps, changes, until, at)) {
-            // The feed does not reach back that far, is damaged, or has entries of a later release.
+        let found = self.kv.changes(&state.cursor, CHANGES_PER_STEP);
+        match found.and_then(|(changes, cursor)| self.apply_feed_changes(tokens, changes, cursor, at)) {
+            // The feed no longer reaches back that far, is damaged, or contains entries from a newer release.
             Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
-                self.renew_all(stamps, at)?;
+                self.invalidate_all_tokens(tokens, at)?;
                 Ok(true)
             }
             is_end => is_end,
         }
     }
 
-    /// Gives new stamps for `changes`, which were just read from the feed, up to `until`. Returns true if the
-    /// feed has no later changes. After an error, the next reader follows the same changes.
+    /// Issues new tokens for `changes`, which were just read from the feed up to `cursor`. Returns true at
+    /// the end of the feed. After an error, the next reader processes the same changes again.
     ///
-    /// Commits wait only for the last step. If a folder is moved during an earlier one, a change in it may
-    /// not reach the folders that are above it at the end. But then the move is among the later changes, and
-    /// gives them new stamps.
-    fn follow(
+    /// Only the final step blocks commits. If a folder is moved during an earlier step, a change inside it
+    /// may not reach its new ancestors, but the move itself is among the later changes and gives them new
+    /// tokens.
+    fn apply_feed_changes(
         &self,
-        stamps: &mut Stamps,
+        tokens: &mut ChangeTokens,
         mut changes: Vec<CatalogChange>,
-        mut until: Cursor,
+        mut cursor: Cursor,
         at: Timestamp,
     ) -> Result<bool> {
-        let followed = stamps.followed.get_or_insert_default();
+        let state = tokens.state.get_or_insert_default();
         if changes.is_empty() {
-            followed.until = until;
+            state.cursor = cursor;
             return Ok(true);
         }
-        let no_commits = (changes.len() < CHANGES_AT_ONCE).then(|| self.totals.lock());
+        let commit_guard = (changes.len() < CHANGES_PER_STEP).then(|| self.totals.lock());
         let mut is_end = false;
-        if no_commits.is_some() {
-            let (more, end) = self.kv.changes(&until, CHANGES_AT_ONCE)?;
-            is_end = more.len() < CHANGES_AT_ONCE;
+        if commit_guard.is_some() {
+            let (more, end) = self.kv.changes(&cursor, CHANGES_PER_STEP)?;
+            is_end = more.len() < CHANGES_PER_STEP;
             changes.extend(more);
-            until = end;
+            cursor = end;
         }
         let mut folders = HashSet::new();
-        // Each name of a file takes a read, so each file is followed once.
+        // Process each file only once, because each of its names costs a read.
         let mut nodes = HashSet::new();
-        let mut different = changes.iter().filter(|change| match change {
+        let mut distinct = changes.iter().filter(|change| match change {
             CatalogChange::Content(node) | CatalogChange::Attrs(node) | CatalogChange::Lock(node) => {
                 nodes.insert(*node)
             }
             _ => true,
         });
-        different.try_for_each(|change| self.add_changed(change, &mut folders))?;
-        drop(no_commits);
-        followed.until = until;
+        distinct.try_for_each(|change| self.collect_changed_folders(change, &mut folders))?;
+        drop(commit_guard);
+        state.cursor = cursor;
         if !folders.is_empty() {
-            let stamp = followed.next(at);
-            stamps.recent.extend(folders.into_iter().map(|folder| (folder, stamp)));
+            let token = state.issue(at);
+            tokens.recent.extend(folders.into_iter().map(|folder| (folder, token)));
         }
-        stamps.changes += changes.len();
-        if stamps.recent.len().max(stamps.changes) >= UNSTORED_MAX {
-            self.store_stamps(stamps)?;
+        tokens.unpersisted_changes += changes.len();
+        if tokens.recent.len().max(tokens.unpersisted_changes) >= PERSIST_THRESHOLD {
+            self.persist_tokens(tokens)?;
         }
         Ok(is_end)
     }
 
-    /// Gives all folders a new stamp.
-    fn renew_all(&self, stamps: &mut Stamps, at: Timestamp) -> Result<()> {
-        let followed = stamps.followed.get_or_insert_default();
-        followed.until = self.kv.now();
-        followed.least = followed.next(at);
-        stamps.recent.clear();
-        self.store_stamps(stamps)
+    /// Gives all folders a new change token.
+    fn invalidate_all_tokens(&self, tokens: &mut ChangeTokens, at: Timestamp) -> Result<()> {
+        let state = tokens.state.get_or_insert_default();
+        state.cursor = self.kv.latest_cursor();
+        state.min_token = state.issue(at);
+        tokens.recent.clear();
+        self.persist_tokens(tokens)
     }
 
-    fn store_stamps(&self, stamps: &mut Stamps) -> Result<()> {
-        let Some(followed) = &mut stamps.followed else { return Ok(()) };
-        let recent = stamps.recent.drain();
+    fn persist_tokens(&self, tokens: &mut ChangeTokens) -> Result<()> {
+        let Some(state) = &mut tokens.state else { return Ok(()) };
+        let recent = tokens.recent.drain();
         let mut edits: Vec<_> =
-            recent.map(|(folder, stamp)| (keys::stamp(folder), Some(keys::encode(&stamp)))).collect();
-        edits.push((keys::FOLLOWED.to_vec(), Some(keys::encode(followed))));
-        stamps.changes = 0;
+            recent.map(|(folder, token)| (keys::change_token(folder), Some(keys::encode(&token)))).collect();
+        edits.push((keys::CHANGE_TOKEN_CURSOR.to_vec(), Some(keys::encode(state))));
+        tokens.unpersisted_changes = 0;
         if let Err(error) = self.kv.apply(WriteBatch { edits, changes: Vec::new() }) {
-            // The new stamps are gone, so all folders count as changed.
-            followed.least = followed.last;
+            // The new tokens are lost, so treat all folders as changed.
+            state.min_token = state.last_token;
             // A full disk must not prevent listing.
             if !error.kind().is_full() {
                 return Err(error);
@@ -167,44 +168,44 @@ impl KvCatalog {
         Ok(())
     }
 
-    fn stamps_of(&self, stamps: &Stamps, folders: &[NodeId]) -> Result<Vec<u64>> {
-        folders.iter().map(|folder| self.stamp_of(stamps, *folder)).collect()
+    fn folder_tokens(&self, tokens: &ChangeTokens, folders: &[NodeId]) -> Result<Vec<u64>> {
+        folders.iter().map(|folder| self.folder_token(tokens, *folder)).collect()
     }
 
-    fn stamp_of(&self, stamps: &Stamps, folder: NodeId) -> Result<u64> {
-        let own = match stamps.recent.get(&folder) {
-            Some(stamp) => *stamp,
-            None => match self.kv.get(&keys::stamp(folder))? {
+    fn folder_token(&self, tokens: &ChangeTokens, folder: NodeId) -> Result<u64> {
+        let own = match tokens.recent.get(&folder) {
+            Some(token) => *token,
+            None => match self.kv.get(&keys::change_token(folder))? {
                 Some(bytes) => keys::decode(&bytes)?,
                 None => 0,
             },
         };
-        Ok(stamps.followed.as_ref().map_or(own, |followed| followed.least.max(own)))
+        Ok(tokens.state.as_ref().map_or(own, |state| state.min_token.max(own)))
     }
 
-    /// Adds the folders that contain the changed node, also indirectly.
-    fn add_changed(&self, change: &CatalogChange, folders: &mut HashSet<NodeId>) -> Result<()> {
+    /// Adds all ancestors of the changed node to `folders`.
+    fn collect_changed_folders(&self, change: &CatalogChange, folders: &mut HashSet<NodeId>) -> Result<()> {
         let changed = match change {
-            CatalogChange::Named { parent, .. } | CatalogChange::Unnamed { parent, .. } => {
-                return self.add_with_folders_above(*parent, folders);
+            CatalogChange::Linked { parent, .. } | CatalogChange::Unlinked { parent, .. } => {
+                return self.collect_with_ancestors(*parent, folders);
             }
             CatalogChange::Content(node) | CatalogChange::Attrs(node) | CatalogChange::Lock(node) => *node,
             CatalogChange::Record { .. } => return Ok(()),
         };
         let node = match self.node(changed) {
             Ok(node) => node,
-            // It was purged since.
+            // The node has been purged since the change.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(error),
         };
         if node.is_folder() {
-            return self.add_with_folders_above(changed, folders);
+            return self.collect_with_ancestors(changed, folders);
         }
         let names = self.names(changed)?;
-        names.into_iter().try_for_each(|(parent, _)| self.add_with_folders_above(parent, folders))
+        names.into_iter().try_for_each(|(parent, _)| self.collect_with_ancestors(parent, folders))
     }
 
-    fn add_with_folders_above(&self, mut folder: NodeId, folders: &mut HashSet<NodeId>) -> Result<()> {
+    fn collect_with_ancestors(&self, mut folder: NodeId, folders: &mut HashSet<NodeId>) -> Result<()> {
         while folders.insert(folder) && folder != NodeId::ROOT {
             match self.node(folder) {
                 Ok(node) => folder = node.parent,
@@ -231,21 +232,21 @@ mod tests {
     use std::sync::{Arc, mpsc};
     use std::time::Duration;
 
-    /// Time limit for a commit that waits for nothing. It is ample, because the machine may be busy.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    /// The timeout for a commit that should not block. It is generous because the machine may be busy.
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     type Hook = Arc<Mutex<Option<Box<dyn FnOnce() + Send>>>>;
 
     /// An index that calls a hook before the next read, once.
     #[derive(Default)]
-    struct Hooked {
+    struct HookedKv {
         inner: MemoryKv,
         before_read: Hook,
         /// The change feed cannot be read.
         is_damaged: Arc<AtomicBool>,
     }
 
-    impl Kv for Hooked {
+    impl Kv for HookedKv {
         fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
             let hook = self.before_read.lock().take();
             if let Some(hook) = hook {
@@ -261,7 +262,7 @@ mod tests {
             self.inner.changes(after, limit)
         }
 
-        crate::forward_kv!(this => this.inner; scan, apply, wait_durable, now);
+        crate::forward_kv!(this => this.inner; scan, apply, wait_durable, latest_cursor);
     }
 
     fn name(text: &str) -> Name {
@@ -270,7 +271,7 @@ mod tests {
 
     fn run(catalog: &KvCatalog, ops: Vec<Op>) {
         let durability = Durability::Process;
-        let commit = Commit { at: Timestamp(1), op_id: None, expect: Vec::new(), ops, durability };
+        let commit = Commit { at: Timestamp(1), op_id: None, preconditions: Vec::new(), ops, durability };
         catalog.commit(commit).expect("the change is committed");
     }
 
@@ -291,33 +292,36 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_changes_count_as_changes_of_all_folders() {
+    fn corrupt_feed_invalidates_all_tokens() {
         let is_damaged = Arc::<AtomicBool>::default();
-        let kv = Hooked { is_damaged: is_damaged.clone(), ..Hooked::default() };
+        let kv = HookedKv { is_damaged: is_damaged.clone(), ..HookedKv::default() };
         let catalog = KvCatalog::open(kv, Timestamp(1), (0, 0)).expect("the catalog opens");
-        let stamps = || catalog.stamps(&[NodeId::ROOT], Timestamp(1)).expect("the folder has a stamp");
-        let before = stamps();
-        assert_eq!(stamps(), before);
+        let tokens =
+            || catalog.change_tokens(&[NodeId::ROOT], Timestamp(1)).expect("the folder has a change token");
+        let before = tokens();
+        assert_eq!(tokens(), before);
         is_damaged.store(true, Ordering::Relaxed);
-        assert_ne!(stamps(), before);
+        assert_ne!(tokens(), before);
     }
 
     #[test]
-    fn commits_do_not_wait_while_many_changes_are_followed() {
+    fn catching_up_does_not_block_commits() {
         let before_read = Hook::default();
-        let kv = Hooked { before_read: before_read.clone(), ..Hooked::default() };
+        let kv = HookedKv { before_read: before_read.clone(), ..HookedKv::default() };
         let catalog = Arc::new(KvCatalog::open(kv, Timestamp(1), (0, 0)).expect("the catalog opens"));
-        let make = |parent, text: &str| {
+        let create_folder = |parent, text: &str| {
             let (op, id) = folder(&catalog, parent, text);
             run(&catalog, vec![op]);
             id
         };
-        let [from, to] = ["from", "to"].map(|text| make(NodeId::ROOT, text));
-        let moved = make(from, "moved");
-        let stamps = || catalog.stamps(&[from, to, moved], Timestamp(1)).expect("folders have stamps");
-        let before = stamps();
-        let many = (0..2 * CHANGES_AT_ONCE).map(|number| folder(&catalog, moved, &number.to_string()).0);
-        run(&catalog, many.collect());
+        let [from, to] = ["from", "to"].map(|text| create_folder(NodeId::ROOT, text));
+        let moved = create_folder(from, "moved");
+        let tokens = || {
+            catalog.change_tokens(&[from, to, moved], Timestamp(1)).expect("the folders have change tokens")
+        };
+        let before = tokens();
+        let creates = (0..2 * CHANGES_PER_STEP).map(|number| folder(&catalog, moved, &number.to_string()).0);
+        run(&catalog, creates.collect());
 
         let (done, is_done) = mpsc::channel();
         let committer = catalog.clone();
@@ -332,11 +336,11 @@ mod tests {
                 run(&committer, vec![op]);
                 committed.send(()).expect("the reader waits");
             });
-            done.send(is_committed.recv_timeout(PATIENCE).is_ok()).expect("the test waits");
+            done.send(is_committed.recv_timeout(TIMEOUT).is_ok()).expect("the test waits");
         }));
-        let after = stamps();
-        assert!(is_done.recv().expect("the hook ran"), "a commit waits for a reader of stamps");
-        // Both folders have changed: the one that the folder has left, and the one where it is now.
+        let after = tokens();
+        assert!(is_done.recv().expect("the hook ran"), "a change token reader blocked a commit");
+        // Both the source and the destination of the move have changed.
         assert!(before.iter().zip(&after).all(|(before, after)| before != after), "{before:?} {after:?}");
     }
 }

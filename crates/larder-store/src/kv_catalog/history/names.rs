@@ -1,6 +1,6 @@
-//! Records which names a node had and when, so that it is found by a former path.
+//! Records which names a node had and when, so that it can be found by a former path.
 //!
-//! A name that a node was created with needs no record until the node leaves it.
+//! A node's original name needs no record until the node leaves it.
 
 use crate::catalog::{Arrival, Deleted, FormerName, OldVersion};
 use crate::kv_catalog::keys;
@@ -8,23 +8,29 @@ use crate::kv_catalog::txn::Txn;
 use larder_core::{Name, Node, NodeId, Result, Timestamp};
 use std::collections::BTreeSet;
 
-/// If a creation time is set that is nearer to the true one than this, in nanoseconds, no record of the true
-/// one is kept. A device sends a new file within seconds, and each record costs 60 bytes.
-const BTIME_NEAR_NS: u64 = 60 * 1_000_000_000;
+/// If a client sets a creation time within this many nanoseconds of the real one, the real one is not
+/// recorded. A device uploads a new file within seconds, and each record costs 60 bytes.
+const BTIME_TOLERANCE_NS: u64 = 60 * 1_000_000_000;
 
 impl Txn<'_> {
-    /// Records that `node` had a name until `until`. A draft needs no record, because it was not visible.
-    pub fn leave_name(&mut self, parent: NodeId, name: &Name, node: &Node, until: Timestamp) -> Result<()> {
+    /// Records that `node` had a name until `moved_at`. A draft needs no record, because it was not visible.
+    pub fn record_former_name(
+        &mut self,
+        parent: NodeId,
+        name: &Name,
+        node: &Node,
+        moved_at: Timestamp,
+    ) -> Result<()> {
         if !node.draft {
-            self.keep_empty(node, until)?;
-            let former = FormerName { parent, name: name.clone(), node: node.id, until };
-            self.write(keys::former(parent, name, until, node.id), Some(keys::encode(&former)));
+            self.record_empty_version(node, moved_at)?;
+            let former = FormerName { parent, name: name.clone(), node: node.id, moved_at };
+            self.write(keys::former(parent, name, moved_at, node.id), Some(keys::encode(&former)));
         }
         Ok(())
     }
 
-    /// Records that one of several names of a node was deleted.
-    pub(in crate::kv_catalog) fn unlink_name(
+    /// Records the removal of one of a node's several hard links.
+    pub(in crate::kv_catalog) fn record_removed_link(
         &mut self,
         parent: NodeId,
         name: &Name,
@@ -32,41 +38,46 @@ impl Txn<'_> {
         at: Timestamp,
     ) -> Result<()> {
         if !node.draft {
-            self.keep_empty(node, at)?;
-            let gone = Deleted { parent, name: name.clone(), node: node.id, at, had_others: true };
-            let value = Some(keys::encode(&gone));
+            self.record_empty_version(node, at)?;
+            let deletion = Deleted { parent, name: name.clone(), node: node.id, at, had_other_links: true };
+            let value = Some(keys::encode(&deletion));
             self.write(keys::unlinked(parent, name, at, node.id), value.clone());
-            // The purge finds it by the file.
+            // Store a second copy keyed by the file, which is how the purge finds it.
             self.write(keys::unlinked(node.id, name, at, node.id), value);
         }
         Ok(())
     }
 
-    /// Records that a file was empty when it left a name at `until`. Otherwise, that name would seem to have
-    /// had the next content: empty content that is replaced in place is not a version.
-    fn keep_empty(&mut self, node: &Node, until: Timestamp) -> Result<()> {
+    /// Records that a file was empty when it left a name at `ended_at`. Empty content that is overwritten in
+    /// place is not kept as a version, so without this record the name would appear to have had the next
+    /// content.
+    fn record_empty_version(&mut self, node: &Node, ended_at: Timestamp) -> Result<()> {
         let key = keys::version(node.id, node.version);
-        // A device may have a content in this place that only it has.
+        // On a device, this key may already hold content that exists nowhere else.
         if node.is_file() && node.size_bytes() == 0 && self.read(&key)?.is_none() {
-            self.write(key, Some(keys::encode(&OldVersion { node: node.clone(), until })));
+            self.write(key, Some(keys::encode(&OldVersion { node: node.clone(), ended_at })));
         }
         Ok(())
     }
 
     /// Returns up to `limit` keys of the entries of a folder or, if it is empty, of its deleted entries.
-    pub(in crate::kv_catalog) fn members(&self, folder: NodeId, limit: usize) -> Result<Vec<Vec<u8>>> {
-        let present = self.keys_below(&keys::entries(folder), limit)?;
-        if present.is_empty() { self.keys_below(&keys::deleted_in(folder), limit) } else { Ok(present) }
+    pub(in crate::kv_catalog) fn child_keys(&self, folder: NodeId, limit: usize) -> Result<Vec<Vec<u8>>> {
+        let present = self.keys_with_prefix(&keys::entries(folder), limit)?;
+        if present.is_empty() {
+            self.keys_with_prefix(&keys::deleted_in_folder(folder), limit)
+        } else {
+            Ok(present)
+        }
     }
 
-    /// Returns the node of a key that [`Txn::members`] returned; `None` if it was deleted and has another
-    /// place by now.
-    pub(in crate::kv_catalog) fn member(&self, folder: NodeId, key: &[u8]) -> Result<Option<Node>> {
+    /// Returns the node for a key from [`Txn::child_keys`], or `None` if the key is a deletion record and the
+    /// node has since moved elsewhere.
+    pub(in crate::kv_catalog) fn child_node(&self, folder: NodeId, key: &[u8]) -> Result<Option<Node>> {
         if key.starts_with(keys::ENTRIES) {
-            return self.named(folder, &keys::name_of(key)?).map(Some);
+            return self.lookup(folder, &keys::parse_name(key)?).map(Some);
         }
         let id = keys::decode_id(&key[key.len() - 8..])?;
-        Ok(self.node_if(id)?.filter(|node| node.nlink == 0 && node.parent == folder))
+        Ok(self.find_node(id)?.filter(|node| node.nlink == 0 && node.parent == folder))
     }
 
     /// Returns true on a device, whose catalog mirrors that of its server.
@@ -74,146 +85,159 @@ impl Txn<'_> {
         Ok(self.read(&keys::mirror_cursor())?.is_some())
     }
 
-    /// Records that a purge has deleted only a part of some folders: a device may still restore them, and no
-    /// change says which names are gone. `left` has the entries that the purge found but did not delete: each
-    /// folder before its contents, with the key that leads to it. A device that purges its own history
-    /// records nothing.
-    pub(in crate::kv_catalog) fn note_incomplete(&mut self, left: &[(Node, Option<Vec<u8>>)]) -> Result<()> {
+    /// Marks folders that a purge has only partly deleted. The marker is needed because a device may still
+    /// restore such a folder, and no change feed entry says which names are gone. Does nothing on a device
+    /// that is purging its own history.
+    ///
+    /// `remaining` lists the nodes that the purge found but did not delete, each with the key that points to
+    /// it. Folders come before their contents.
+    pub(in crate::kv_catalog) fn mark_partly_purged(
+        &mut self,
+        remaining: &[(Node, Option<Vec<u8>>)],
+    ) -> Result<()> {
         if self.is_mirror()? {
             return Ok(());
         }
-        let above = left.iter().filter_map(|(_, key)| key.as_deref()).map(|key| keys::decode_id(&key[1..9]));
-        let mut folders: BTreeSet<NodeId> = above.collect::<Result<_>>()?;
-        folders.extend(left.last().map(|(node, _)| node.id));
+        let parents =
+            remaining.iter().filter_map(|(_, key)| key.as_deref()).map(|key| keys::decode_id(&key[1..9]));
+        let mut folders: BTreeSet<NodeId> = parents.collect::<Result<_>>()?;
+        folders.extend(remaining.last().map(|(node, _)| node.id));
         for id in folders {
-            if let Some(folder) = self.node_if(id)?.filter(Node::is_folder) {
-                self.save(&folder.created_again());
+            if let Some(folder) = self.find_node(id)?.filter(Node::is_folder) {
+                self.save(&folder.with_purge_marker());
             }
         }
         Ok(())
     }
 
-    /// Returns the last name that a file lost at `time` or later while it had others.
+    /// Returns the most recent hard link removed from a file at or after `time` while the file had other
+    /// links.
     pub(in crate::kv_catalog) fn last_unlinked(
         &self,
         id: NodeId,
         time: Timestamp,
     ) -> Result<Option<Deleted>> {
         let mut last: Option<Deleted> = None;
-        for key in self.keys_below(&keys::unlinked_in(id), usize::MAX)? {
+        for key in self.keys_with_prefix(&keys::unlinked_in_folder(id), usize::MAX)? {
             let Some(bytes) = self.read(&key)? else { continue };
-            let gone: Deleted = keys::decode(&bytes)?;
-            if gone.at >= last.as_ref().map_or(time, |last| last.at) {
-                last = Some(gone);
+            let deletion: Deleted = keys::decode(&bytes)?;
+            if deletion.at >= last.as_ref().map_or(time, |last| last.at) {
+                last = Some(deletion);
             }
         }
         Ok(last)
     }
 
-    /// Moves a file to the history under one of several names that it lost; the others are forgotten.
-    pub(in crate::kv_catalog) fn delete_last(&mut self, mut node: Node, gone: Deleted) {
-        for parent in [gone.parent, node.id] {
-            self.write(keys::unlinked(parent, &gone.name, gone.at, node.id), None);
+    /// Moves a file to the history, recording it as deleted under the name in `deletion`, a hard link that
+    /// the file lost earlier. The other links are forgotten.
+    pub(in crate::kv_catalog) fn move_to_history(&mut self, mut node: Node, deletion: Deleted) {
+        for parent in [deletion.parent, node.id] {
+            self.write(keys::unlinked(parent, &deletion.name, deletion.at, node.id), None);
         }
-        self.write(keys::deleted(gone.parent, &gone.name, gone.at, node.id), Some(keys::encode(&gone)));
-        (node.nlink, node.parent, node.name) = (0, gone.parent, Some(gone.name));
+        self.write(
+            keys::deleted(deletion.parent, &deletion.name, deletion.at, node.id),
+            Some(keys::encode(&deletion)),
+        );
+        (node.nlink, node.parent, node.name) = (0, deletion.parent, Some(deletion.name));
         self.save(&node);
     }
 
-    /// Records that `node` gets a name now that it was not created with.
-    pub(in crate::kv_catalog) fn arrive(&mut self, parent: NodeId, name: &Name, node: &Node) {
-        self.note_arrival(parent, name, Arrival { node: node.id, at: self.at, version: node.version });
+    /// Records that `node` is getting a name other than the one it was created with.
+    pub(in crate::kv_catalog) fn record_arrival(&mut self, parent: NodeId, name: &Name, node: &Node) {
+        self.write_arrival(parent, name, Arrival { node: node.id, at: self.at, version: node.version });
     }
 
-    fn note_arrival(&mut self, parent: NodeId, name: &Name, arrival: Arrival) {
+    fn write_arrival(&mut self, parent: NodeId, name: &Name, arrival: Arrival) {
         let key = keys::arrival(parent, name, arrival.at, arrival.node);
         self.write(key, Some(keys::encode(&arrival)));
     }
 
-    /// Records the true creation time of `node` for its name, if `given` replaces it by a very different one.
-    pub(in crate::kv_catalog) fn keep_btime(&mut self, node: &Node, given: Option<Timestamp>) {
-        if let (Some(given), Some(name)) = (given, &node.name)
-            && given.0.abs_diff(node.btime.0) > BTIME_NEAR_NS
+    /// Records the real creation time of `node` under its name, if `new_btime` is about to replace it with a
+    /// very different time.
+    pub(in crate::kv_catalog) fn record_original_btime(&mut self, node: &Node, new_btime: Option<Timestamp>) {
+        if let (Some(new_btime), Some(name)) = (new_btime, &node.name)
+            && new_btime.0.abs_diff(node.btime.0) > BTIME_TOLERANCE_NS
         {
             let arrival = Arrival { node: node.id, at: node.btime, version: 0 };
-            self.note_arrival(node.parent, name, arrival);
+            self.write_arrival(node.parent, name, arrival);
         }
     }
 
-    /// Returns the keys of the deletions of a node under a name. A name may have many deletions. So all of
-    /// them are read only if the node has changed since the last one, and on a device, where a node may have
-    /// been deleted more than once.
-    pub(in crate::kv_catalog) fn deletions_of(
+    /// Returns the keys of a node's deletion records under a name. A name can have many deletions, so this
+    /// first tries the one key that matches the node's ctime. All deletions of the name are scanned only if
+    /// the node has changed since its last deletion, or on a device, where a node may have been deleted more
+    /// than once.
+    pub(in crate::kv_catalog) fn deletion_keys(
         &self,
         node: &Node,
         parent: NodeId,
         name: &Name,
     ) -> Result<Vec<Vec<u8>>> {
-        if let Some(last) = &node.name
+        if let Some(last_name) = &node.name
             && !self.is_local
             && !self.is_mirror()?
         {
-            let only = keys::deleted(node.parent, last, node.ctime, node.id);
-            if self.read(&only)?.is_some() {
-                let is_meant = (node.parent, last) == (parent, name);
-                return Ok(Vec::from_iter(is_meant.then_some(only)));
+            let expected_key = keys::deleted(node.parent, last_name, node.ctime, node.id);
+            if self.read(&expected_key)?.is_some() {
+                let is_match = (node.parent, last_name) == (parent, name);
+                return Ok(Vec::from_iter(is_match.then_some(expected_key)));
             }
         }
-        let mut all = self.keys_below(&keys::deleted_as(parent, name), usize::MAX)?;
-        all.retain(|key| key.ends_with(&node.id.0.to_be_bytes()));
-        Ok(all)
+        let mut matching_keys = self.keys_with_prefix(&keys::deleted_with_name(parent, name), usize::MAX)?;
+        matching_keys.retain(|key| key.ends_with(&node.id.0.to_be_bytes()));
+        Ok(matching_keys)
     }
 
-    /// Deletes the records of a deleted name that node `id` gets back, as if it had kept the name. Returns
-    /// true if there were any.
-    pub(in crate::kv_catalog) fn resume_name(
+    /// Removes the deletion records of a name that node `id` is getting back, as if it had never lost the
+    /// name. Returns true if there were any.
+    pub(in crate::kv_catalog) fn undo_name_deletion(
         &mut self,
         parent: NodeId,
         name: &Name,
         id: NodeId,
     ) -> Result<bool> {
-        let deletions = self.deletions_of(&self.node(id)?, parent, name)?;
-        let is_back = !deletions.is_empty();
+        let deletions = self.deletion_keys(&self.node(id)?, parent, name)?;
+        let had_record = !deletions.is_empty();
         deletions.into_iter().for_each(|key| self.write(key, None));
-        Ok(self.resume_link(parent, name, id)? || is_back)
+        Ok(self.undo_link_removal(parent, name, id)? || had_record)
     }
 
-    /// Does the same for a file that lost the name while it had others. Reads only the names that the file
-    /// itself lost.
-    pub(in crate::kv_catalog) fn resume_link(
+    /// Like `undo_name_deletion`, but for a hard link that was removed while the file had others. Scans only
+    /// the names that this file lost.
+    pub(in crate::kv_catalog) fn undo_link_removal(
         &mut self,
         parent: NodeId,
         name: &Name,
         id: NodeId,
     ) -> Result<bool> {
-        let mut is_back = false;
-        for key in self.keys_below(&keys::unlinked_as(id, name), usize::MAX)? {
-            let gone = self.read(&key)?.map(|bytes| keys::decode::<Deleted>(&bytes)).transpose()?;
-            if let Some(gone) = gone.filter(|gone| gone.parent == parent) {
-                self.write(keys::unlinked(parent, name, gone.at, id), None);
+        let mut had_record = false;
+        for key in self.keys_with_prefix(&keys::unlinked_with_name(id, name), usize::MAX)? {
+            let deletion = self.read(&key)?.map(|bytes| keys::decode::<Deleted>(&bytes)).transpose()?;
+            if let Some(deletion) = deletion.filter(|deletion| deletion.parent == parent) {
+                self.write(keys::unlinked(parent, name, deletion.at, id), None);
                 self.write(key, None);
-                is_back = true;
+                had_record = true;
             }
         }
-        Ok(is_back)
+        Ok(had_record)
     }
 
-    /// Replaces the deletion record of a node that is restored under another name than its last one. The node
-    /// either had that name until it was deleted, or lost it as one of several (`is_one_of_several`).
-    pub(in crate::kv_catalog) fn move_deletion(
+    /// Replaces the deletion record of a node that is restored under a different name. The old name is
+    /// recorded as a former name, or as a removed hard link if `has_other_links`.
+    pub(in crate::kv_catalog) fn replace_deletion_record(
         &mut self,
         parent: NodeId,
         name: &Name,
         node: &Node,
-        is_one_of_several: bool,
+        has_other_links: bool,
     ) -> Result<()> {
-        for key in self.deletions_of(node, parent, name)? {
+        for key in self.deletion_keys(node, parent, name)? {
             if let Some(bytes) = self.read(&key)? {
-                let ended = keys::decode::<Deleted>(&bytes)?.at;
-                if is_one_of_several {
-                    self.unlink_name(parent, name, node, ended)?;
+                let deleted_at = keys::decode::<Deleted>(&bytes)?.at;
+                if has_other_links {
+                    self.record_removed_link(parent, name, node, deleted_at)?;
                 } else {
-                    self.leave_name(parent, name, node, ended)?;
+                    self.record_former_name(parent, name, node, deleted_at)?;
                 }
             }
             self.write(key, None);

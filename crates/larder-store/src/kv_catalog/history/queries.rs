@@ -1,85 +1,86 @@
-//! What a folder had in the past, and when something changed.
+//! Queries over the history: a folder's former entries, and the times of past changes.
 
 use crate::catalog::{Arrival, Deleted, FormerName, OldVersion, PastChangeVisitor};
 use crate::kv::Kv;
-use crate::kv_catalog::{each, keys};
+use crate::kv_catalog::{for_each_pair, keys};
 use larder_core::{Name, Node, NodeId, Result, Timestamp, stop};
 
-/// Returns the first name after `after` that a node has lost in a folder.
-pub(in crate::kv_catalog) fn lost_name_after(
+/// Returns the first name after `after` that was ever removed from a folder.
+pub(in crate::kv_catalog) fn next_removed_name(
     kv: &dyn Kv,
     folder: NodeId,
     after: Option<&Name>,
 ) -> Result<Option<Name>> {
     let mut next: Option<Name> = None;
     for kind in [keys::DELETED, keys::UNLINKED, keys::FORMER_NAMES] {
-        let after = after.map(|name| keys::behind_name(kind, folder, name));
-        let found = kv.keys(&keys::ended_in(kind, folder), after.as_deref(), 1)?;
+        let after = after.map(|name| keys::after_name(kind, folder, name));
+        let found = kv.keys(&keys::history_in_folder(kind, folder), after.as_deref(), 1)?;
         if let Some(key) = found.first() {
-            let (_, name) = keys::ended_place(key)?;
+            let (_, name) = keys::parse_history_key(key)?;
             next = Some(next.map_or(name.clone(), |next| next.min(name)));
         }
     }
     Ok(next)
 }
 
-/// Calls `visit` for each change since `since` that the history has.
-pub(in crate::kv_catalog) fn visit_past(
+/// Calls `visit` for each change in the history since `since`.
+pub(in crate::kv_catalog) fn visit_past_changes(
     kv: &dyn Kv,
     since: Timestamp,
     visit: &mut PastChangeVisitor<'_>,
 ) -> Result<()> {
-    let mut note = |folder, at| {
+    let mut emit = |folder, at| {
         stop::check()?;
         if at >= since { visit(folder, at).map(|()| true) } else { Ok(true) }
     };
-    each(kv, keys::NODES, |_, value| {
+    for_each_pair(kv, keys::NODES, |_, value| {
         let Node { parent, btime, draft, .. } = keys::decode(value)?;
-        if draft { Ok(true) } else { note(parent, btime) }
+        if draft { Ok(true) } else { emit(parent, btime) }
     })?;
-    each(kv, keys::VERSIONS, |_, value| {
-        let OldVersion { node, until } = keys::decode(value)?;
-        note(node.parent, until)
+    for_each_pair(kv, keys::VERSIONS, |_, value| {
+        let OldVersion { node, ended_at } = keys::decode(value)?;
+        emit(node.parent, ended_at)
     })?;
     for kind in [keys::DELETED, keys::UNLINKED] {
-        each(kv, kind, |key, value| {
+        for_each_pair(kv, kind, |key, value| {
             let Deleted { parent, at, .. } = keys::decode(value)?;
-            // A copy is below the file itself.
-            if keys::ended_place(key)?.0 == parent { note(parent, at) } else { Ok(true) }
+            // Skip the duplicate record that is keyed by the file itself.
+            if keys::parse_history_key(key)?.0 == parent { emit(parent, at) } else { Ok(true) }
         })?;
     }
-    each(kv, keys::FORMER_NAMES, |_, value| {
-        let FormerName { parent, until, .. } = keys::decode(value)?;
-        note(parent, until)
+    for_each_pair(kv, keys::FORMER_NAMES, |_, value| {
+        let FormerName { parent, moved_at, .. } = keys::decode(value)?;
+        emit(parent, moved_at)
     })?;
-    each(kv, keys::ARRIVALS, |key, value| {
+    for_each_pair(kv, keys::ARRIVALS, |key, value| {
         let Arrival { at, .. } = keys::decode(value)?;
-        note(keys::ended_place(key)?.0, at)
+        emit(keys::parse_history_key(key)?.0, at)
     })
 }
 
-/// Returns the deletions below two prefixes, last names and others, in the order of their keys.
+/// Merges, in key order, the deletion records under two key prefixes. The first is for nodes that lost their
+/// last name, and the second is for files that lost one of several hard links.
 pub(in crate::kv_catalog) fn deletions(
     kv: &dyn Kv,
-    [last, others]: [Vec<u8>; 2],
+    [deleted_prefix, unlinked_prefix]: [Vec<u8>; 2],
     after: Option<&Deleted>,
     limit: usize,
 ) -> Result<Vec<Deleted>> {
-    let key = |kind: fn(NodeId, &Name, Timestamp, NodeId) -> Vec<u8>, gone: &Deleted, parent| {
-        kind(parent, &gone.name, gone.at, gone.node)
+    let key = |make_key: fn(NodeId, &Name, Timestamp, NodeId) -> Vec<u8>, deletion: &Deleted, parent| {
+        make_key(parent, &deletion.name, deletion.at, deletion.node)
     };
-    let parent = keys::decode_id(&last[1..9])?;
-    let behind_last = after.map(|gone| key(keys::deleted, gone, parent));
-    let behind_others = after.map(|gone| key(keys::unlinked, gone, parent));
-    let mut found = kv.scan(&last, behind_last.as_deref(), limit)?;
-    found.extend(kv.scan(&others, behind_others.as_deref(), limit)?);
-    found.sort_unstable_by(|(one, _), (two, _)| one[1..].cmp(&two[1..]));
+    let parent = keys::decode_id(&deleted_prefix[1..9])?;
+    let deleted_start = after.map(|deletion| key(keys::deleted, deletion, parent));
+    let unlinked_start = after.map(|deletion| key(keys::unlinked, deletion, parent));
+    let mut found = kv.scan(&deleted_prefix, deleted_start.as_deref(), limit)?;
+    found.extend(kv.scan(&unlinked_prefix, unlinked_start.as_deref(), limit)?);
+    found.sort_unstable_by(|(a, _), (b, _)| a[1..].cmp(&b[1..]));
     found.truncate(limit);
     let decode = |(key, value): (Vec<u8>, Vec<u8>)| {
-        Ok(Deleted { had_others: key.starts_with(&others[..1]), ..keys::decode(&value)? })
+        Ok(Deleted { had_other_links: key.starts_with(&unlinked_prefix[..1]), ..keys::decode(&value)? })
     };
     let mut found = found.into_iter().map(decode).collect::<Result<Vec<_>>>()?;
-    // Records below the file itself are for names that it had elsewhere.
-    found.retain(|gone| gone.parent == parent);
+    // Drop the duplicate records keyed by the file itself. They describe names in other folders.
+    found.retain(|deletion| deletion.parent == parent);
     Ok(found)
 }

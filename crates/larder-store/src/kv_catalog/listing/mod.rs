@@ -2,14 +2,14 @@
 
 use super::{KvCatalog, keys};
 use crate::catalog::{Catalog, DirEntry};
-use crate::kv::{KeyValue, Kv};
+use crate::kv::Kv;
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result};
 
-/// A listing reads a range of node ids with one scan if it holds at most this many ids per wanted node.
-const RANGE_PER_NODE_MAX: usize = 2;
+/// A listing loads its nodes with one range scan if the id range spans at most this many ids per wanted node.
+const MAX_SCANNED_IDS_PER_NODE: usize = 2;
 
-/// Returns up to `limit` entries after a name. Callers treat a short page as the last one, so this reads
-/// on if entries are removed meanwhile.
+/// Returns up to `limit` entries after a name. Callers treat a short page as the last one, so this keeps
+/// reading if entries are removed concurrently.
 pub(super) fn entries_after(
     catalog: &KvCatalog,
     parent: NodeId,
@@ -17,61 +17,95 @@ pub(super) fn entries_after(
     limit: usize,
 ) -> Result<Vec<DirEntry>> {
     let mut from = after.map(|name| keys::entry(parent, name));
-    let mut listed = Vec::new();
+    let mut entries = Vec::new();
     loop {
-        let wanted = limit - listed.len();
-        let pairs = catalog.kv.scan(&keys::entries(parent), from.as_deref(), wanted)?;
-        let is_last = pairs.len() < wanted;
-        from = pairs.last().map(|(key, _)| key.clone()).or(from);
-        listed.append(&mut entries_of(catalog, parent, pairs)?);
-        if is_last || listed.len() == limit {
-            return Ok(listed);
+        let wanted = limit - entries.len();
+        let mut page = EntryKeys::default();
+        catalog.kv.visit(&keys::entries(parent), from.as_deref(), wanted, &mut |key, id| {
+            page.keys.extend_from_slice(key);
+            page.key_ends.push(page.keys.len());
+            page.ids.push(keys::decode_id(id)?);
+            Ok(())
+        })?;
+        if page.ids.is_empty() && !catalog.node(parent)?.is_folder() {
+            return Err(Error::new(ErrorKind::NotADirectory, format!("node {parent} is not a folder")));
         }
+        append_entries(catalog, parent, &page, &mut entries)?;
+        if page.ids.len() < wanted || entries.len() == limit {
+            return Ok(entries);
+        }
+        from = Some(page.key(page.ids.len() - 1).to_vec());
     }
 }
 
-fn entries_of(catalog: &KvCatalog, parent: NodeId, pairs: Vec<KeyValue>) -> Result<Vec<DirEntry>> {
-    if pairs.is_empty() && !catalog.node(parent)?.is_folder() {
-        return Err(Error::new(ErrorKind::NotADirectory, format!("node {parent} is not a folder")));
+/// The keys and node ids of a page of folder entries. The keys share one buffer, because allocating each
+/// separately would be a large part of a listing's cost.
+#[derive(Default)]
+struct EntryKeys {
+    keys: Vec<u8>,
+    key_ends: Vec<usize>,
+    ids: Vec<NodeId>,
+}
+
+impl EntryKeys {
+    fn key(&self, index: usize) -> &[u8] {
+        let start = if index == 0 { 0 } else { self.key_ends[index - 1] };
+        &self.keys[start..self.key_ends[index]]
     }
-    let ids = pairs.iter().map(|(_, id)| keys::decode_id(id)).collect::<Result<Vec<_>>>()?;
-    let nodes = nodes(catalog, &ids)?;
-    let mut listed = Vec::with_capacity(pairs.len());
-    for ((key, _), node) in pairs.iter().zip(nodes) {
-        let name = keys::name_of(key)?;
-        let node = match node.filter(|node| node.nlink > 0) {
-            Some(node) => node,
-            // The node was deleted since the scan. The name may lead to another one by now.
-            None => match catalog.lookup(parent, &name) {
+}
+
+fn append_entries(
+    catalog: &KvCatalog,
+    parent: NodeId,
+    page: &EntryKeys,
+    entries: &mut Vec<DirEntry>,
+) -> Result<()> {
+    entries.reserve(page.ids.len());
+    for (index, node) in load_nodes(catalog, &page.ids)?.into_iter().enumerate() {
+        let key = page.key(index);
+        let name = match node.as_ref().and_then(|node| node.name.as_ref()) {
+            Some(name) if name.as_bytes() == keys::name_bytes(key) => name.clone(),
+            // A hard link's name can differ from the name stored in the node.
+            _ => keys::parse_name(key)?,
+        };
+        let node = match node {
+            Some(node) if node.nlink > 0 => node,
+            // The node was deleted after the scan. The name may now refer to another node.
+            _ => match catalog.lookup(parent, &name) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 found => found?,
             },
         };
-        listed.push(DirEntry { name, node });
+        entries.push(DirEntry { name, node });
     }
-    Ok(listed)
+    Ok(())
 }
 
-/// Returns the nodes of `ids`, in that order. Files created together have adjacent ids, and one scan
-/// costs a third of single lookups.
-fn nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> {
+/// Returns the nodes of `ids`, in that order. Uses a range scan if the ids are close together, as they are
+/// for files that were created together, because a scan costs a third as much as individual lookups.
+fn load_nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> {
     let (Some(first), Some(last)) = (ids.iter().min(), ids.iter().max()) else { return Ok(Vec::new()) };
-    let range = (last.0 - first.0) as usize + 1;
-    if ids.len() == 1 || range > RANGE_PER_NODE_MAX * ids.len() {
+    let range_len = (last.0 - first.0) as usize + 1;
+    if ids.len() == 1 || range_len > MAX_SCANNED_IDS_PER_NODE * ids.len() {
         return ids
             .iter()
             .map(|id| catalog.kv.get(&keys::node(*id))?.map(|node| keys::decode(&node)).transpose())
             .collect();
     }
     let before = keys::node(NodeId(first.0 - 1));
-    let mut found = vec![None; range];
-    for (key, value) in catalog.kv.scan(keys::NODES, Some(&before), range)? {
-        let at = (keys::decode_id(&key[1..])?.0 - first.0) as usize;
-        if at >= range {
-            break;
+    // The ids in scan order, with their positions in the result. Several names may refer to the same node.
+    let mut wanted: Vec<(NodeId, usize)> = ids.iter().copied().zip(0..).collect();
+    wanted.sort_unstable();
+    let mut wanted = wanted.into_iter().peekable();
+    let mut found = vec![None; ids.len()];
+    catalog.kv.visit(keys::NODES, Some(&before), range_len, &mut |key, value| {
+        let scanned = keys::decode_id(&key[1..])?;
+        while let Some((id, position)) = wanted.next_if(|(id, _)| *id <= scanned) {
+            if id == scanned {
+                found[position] = Some(keys::decode(value)?);
+            }
         }
-        found[at] = Some(value);
-    }
-    // Several names may lead to the same node.
-    ids.iter().map(|id| found[(id.0 - first.0) as usize].as_deref().map(keys::decode).transpose()).collect()
+        Ok(())
+    })?;
+    Ok(found)
 }

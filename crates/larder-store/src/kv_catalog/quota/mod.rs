@@ -1,63 +1,64 @@
-//! The quota of a project: how many bytes its files may have, without those that are deleted.
+//! Project quotas, which limit the total size of a project's files, excluding deleted files.
 //!
-//! Deleted files stay in the history, and in the totals. A folder is deleted in one step, regardless of its
-//! contents. These are added up later, and only if a quota needs the sum. Until then, they count as if they
-//! still existed.
+//! Deleted files stay in the history and in the totals, so their size must be subtracted. A folder is deleted
+//! in one step without visiting its contents, which are summed lazily when a quota check needs them. Until
+//! then, they count as if they still existed.
 
 mod deletions;
 
-use super::counts::{Totals, bytes_of};
+use super::counts::{Totals, allocated_bytes_in};
 use super::history::has_one_name;
 use super::txn::Txn;
 use super::{KvCatalog, keys};
-use crate::catalog::{Commit, Committed, Expect, KnownSize, Op};
+use crate::catalog::{Commit, Committed, Expect, Op, SizeEstimate};
 use crate::kv::Kv;
 use larder_core::{Error, ErrorKind, Node, NodeId, Result, stop};
 
-/// The most deleted folders that wait to be added up: 8 KiB. If there are more, all deleted files are counted
-/// again.
-const FOLDERS_MAX: usize = 1024;
-/// The most attempts to count while commits delete or restore files. The next attempt blocks them.
-const ATTEMPTS_MAX: usize = 3;
-/// Maximum number of attempts to determine the number of bytes while others delete and restore files.
-const CHECKS_MAX: usize = 10;
+/// The maximum number of deleted folders waiting to be summed (8 KiB). Beyond this, all deleted files are
+/// recounted.
+const MAX_PENDING_FOLDERS: usize = 1024;
+/// The number of attempts to count the deleted files without blocking commits, which may invalidate the count
+/// by deleting or restoring files. A final attempt then blocks commits.
+const MAX_COUNT_ATTEMPTS: usize = 3;
+/// The maximum number of attempts to get an exact size while files are concurrently deleted and restored.
+const MAX_CHECK_ATTEMPTS: usize = 10;
 
-/// The quota that a commit expects.
+/// The quota that a commit must stay within, from its `WithinQuota` precondition.
 #[derive(Clone, Copy)]
 pub(super) struct Quota {
-    /// The most bytes that the files may have after the commit.
+    /// The maximum total size of the files after the commit, in bytes.
     max_bytes: u64,
     /// The bytes of deleted files that the commit restores.
     restored_bytes: u128,
-    /// The number of changes of deleted files before these were added up.
-    changes: u64,
+    /// The value of `DeletedFiles::change_count` before `restored_bytes` was computed.
+    change_count: u64,
 }
 
-/// The changes of a commit to the set of deleted files.
+/// How a commit changes the set of deleted files.
 #[derive(Default)]
 pub(super) struct Deletions {
-    /// The bytes of the files that it deletes one by one.
+    /// The total size of the files that the commit deletes individually.
     bytes: u128,
-    /// The folders that it deletes with their contents.
+    /// The non-empty folders that the commit deletes.
     folders: Vec<NodeId>,
-    /// The bytes of deleted files that it purges.
+    /// The total size of the deleted files that the commit purges.
     purged_bytes: u128,
-    /// It restores files, or deletes files that had several names, so all deleted ones have to be counted
-    /// again.
-    is_unclear: bool,
+    /// True if the commit restores files or deletes hard-linked files, which requires a recount of all
+    /// deleted files.
+    needs_recount: bool,
 }
 
-/// The deleted files that the history holds, as far as they were counted.
+/// The running tally of deleted files in the history.
 #[derive(Clone, Default)]
 pub(super) struct DeletedFiles {
-    /// True once there was a quota. From then on, each commit adds the files that it deletes.
-    is_followed: bool,
-    /// Their bytes, without those in `folders`; `None` if they have to be counted again.
+    /// True once a quota has been used. From then on, every commit adds the files it deletes.
+    is_tracking: bool,
+    /// The total size of deleted files, excluding those in `folders`. `None` if a recount is needed.
     bytes: Option<u128>,
-    /// Deleted folders whose contents were not added up yet.
+    /// Deleted folders whose contents have not been summed yet.
     folders: Vec<NodeId>,
     /// The number of commits that have deleted, restored or purged files.
-    changes: u64,
+    change_count: u64,
 }
 
 impl DeletedFiles {
@@ -69,54 +70,56 @@ impl DeletedFiles {
         self.bytes.is_some() && self.folders.is_empty()
     }
 
-    /// Checks the size of the files after the last operation of a commit, if it expects a quota. `before` are
-    /// the totals before the first one. Returns what [`DeletedFiles::add`] needs after the commit, or `None`
-    /// if the quota seems to be exceeded, but deleted files have to be counted again to be sure.
+    /// Checks the quota, if any, after a commit's last operation. `before` holds the totals before the first
+    /// operation. Returns the value to pass to [`DeletedFiles::add`] after the commit, or `None` if the quota
+    /// appears to be exceeded but deleted files must be recounted to be sure.
     ///
     /// # Errors
-    /// `QuotaExceeded`, unless the files do not grow; errors from the index.
+    /// `QuotaExceeded`, but only if the total size grows; index errors.
     pub(super) fn check(
         &self,
         txn: &Txn<'_>,
         before: &Totals,
         quota: Option<Quota>,
     ) -> Result<Option<Deletions>> {
-        if !self.is_followed {
+        if !self.is_tracking {
             return Ok(Some(Deletions::default()));
         }
         let mut deletions = deletions::deletions(txn)?;
         if txn.committed.purged > 0 {
             deletions.purged_bytes = txn.totals.freed_since(before);
-            deletions.is_unclear |= txn.purged_links;
+            deletions.needs_recount |= txn.purged_links;
         }
-        let Some(Quota { max_bytes, restored_bytes, changes }) = quota else { return Ok(Some(deletions)) };
+        let Some(Quota { max_bytes, restored_bytes, change_count }) = quota else {
+            return Ok(Some(deletions));
+        };
         let deleted = self.known_bytes();
-        let deleted_then = deleted.saturating_add(deletions.bytes).saturating_sub(restored_bytes);
-        let bytes = txn.totals.bytes_without(deleted_then);
+        let deleted_after = deleted.saturating_add(deletions.bytes).saturating_sub(restored_bytes);
+        let bytes = txn.totals.bytes_without(deleted_after);
         if bytes <= max_bytes.max(before.bytes_without(deleted)) {
             return Ok(Some(deletions));
         }
-        // Another commit may have deleted or restored files since the quota was looked at.
-        if !self.is_counted() || (restored_bytes > 0 && changes != self.changes) {
+        // Another commit may have deleted or restored files since `quota` was computed.
+        if !self.is_counted() || (restored_bytes > 0 && change_count != self.change_count) {
             return Ok(None);
         }
-        let what = format!("the files would have {bytes} bytes: the quota is {max_bytes} bytes");
-        Err(Error::new(ErrorKind::QuotaExceeded, what))
+        let message = format!("the files would take {bytes} bytes, but the quota is {max_bytes} bytes");
+        Err(Error::new(ErrorKind::QuotaExceeded, message))
     }
 
     /// Adds the files that a commit has deleted.
-    pub(super) fn add(&mut self, new: Deletions) {
-        let Deletions { bytes, folders, purged_bytes, is_unclear } = new;
-        if bytes == 0 && folders.is_empty() && purged_bytes == 0 && !is_unclear {
+    pub(super) fn add(&mut self, deletions: Deletions) {
+        let Deletions { bytes, folders, purged_bytes, needs_recount } = deletions;
+        if bytes == 0 && folders.is_empty() && purged_bytes == 0 && !needs_recount {
             return;
         }
-        self.changes += 1;
-        // The purged files may have been in a folder whose contents were not added up yet.
-        let is_mixed = purged_bytes > 0 && !self.folders.is_empty();
+        self.change_count += 1;
+        // The purged files may have been in a folder that has not been summed yet.
+        let may_overlap = purged_bytes > 0 && !self.folders.is_empty();
         self.folders.extend(folders);
-        let is_known = !is_unclear && !is_mixed && self.folders.len() <= FOLDERS_MAX;
-        let sum = |known: u128| known.saturating_add(bytes).saturating_sub(purged_bytes);
-        self.bytes = self.bytes.filter(|_| is_known).map(sum);
+        let is_total_valid = !needs_recount && !may_overlap && self.folders.len() <= MAX_PENDING_FOLDERS;
+        let sum = |total: u128| total.saturating_add(bytes).saturating_sub(purged_bytes);
+        self.bytes = self.bytes.filter(|_| is_total_valid).map(sum);
         if self.bytes.is_none() {
             self.folders.clear();
         }
@@ -131,145 +134,150 @@ impl KvCatalog {
             self.count_deleted()?;
             attempts += 1;
             let totals = self.totals.lock();
-            let deleted = self.deleted.lock();
+            let deleted = self.deleted_files.lock();
             // Another commit may have restored files since they were counted.
-            if deleted.is_counted() || attempts == CHECKS_MAX {
+            if deleted.is_counted() || attempts == MAX_CHECK_ATTEMPTS {
                 return Ok(totals.bytes_without(deleted.known_bytes()));
             }
         }
     }
 
-    /// Returns the bytes of all files that are not deleted, as far as deleted ones were counted.
-    pub(super) fn size_so_far(&self) -> KnownSize {
+    /// Returns the size of all files, minus the deleted files counted so far.
+    pub(super) fn current_estimate(&self) -> SizeEstimate {
         let totals = self.totals.lock();
-        let deleted = self.deleted.lock();
+        let deleted = self.deleted_files.lock();
         let used_bytes = totals.bytes_without(deleted.known_bytes());
-        KnownSize { used_bytes, is_exact: deleted.is_counted() }
+        SizeEstimate { used_bytes, is_exact: deleted.is_counted() }
     }
 
-    /// Carries out a commit within the quota that it expects, and returns the position of its batch, too. If
-    /// deleted files turn out to be unknown, counts them and tries again.
+    /// Executes a commit within its quota, and returns the result with the position of its batch. If the size
+    /// of deleted files turns out to be unknown, counts them and retries.
     ///
     /// # Errors
-    /// `QuotaExceeded`; `Unavailable` if files are restored in each attempt; errors of the operations.
+    /// `QuotaExceeded`; `Unavailable` if concurrent restores invalidate every attempt; any error from the
+    /// operations.
     pub(super) fn run_within_quota(
         &self,
         commit: Commit,
         mut run: impl FnMut(Commit, Option<Quota>) -> Result<Option<(Committed, u64)>>,
     ) -> Result<(Committed, u64)> {
-        let mut quota = self.quota_of(&commit)?;
-        for _ in 1..CHECKS_MAX {
+        let mut quota = self.expected_quota(&commit)?;
+        for _ in 1..MAX_CHECK_ATTEMPTS {
             if quota.is_none() {
                 break;
             }
             if let Some(done) = run(commit.clone(), quota)? {
                 return Ok(done);
             }
-            quota = self.quota_of(&commit)?;
+            quota = self.expected_quota(&commit)?;
         }
-        let busy = || Error::unavailable("the quota cannot be checked while files are restored: try again");
+        let busy =
+            || Error::unavailable("the quota cannot be checked while files are being restored: try again");
         run(commit, quota)?.ok_or_else(busy)
     }
 
-    /// Returns the quota that `commit` expects. If it would refuse the commit, first counts the deleted files
-    /// that are not known yet; likewise before a purge. This may take time, so it comes before the commit
-    /// takes its lock.
-    fn quota_of(&self, commit: &Commit) -> Result<Option<Quota>> {
+    /// Returns the quota that `commit` must stay within, if any. Deleted files that have not been counted yet
+    /// are counted first if the quota would otherwise reject the commit, or if the commit is a purge.
+    /// Counting can be slow, so this runs before the commit takes its lock.
+    fn expected_quota(&self, commit: &Commit) -> Result<Option<Quota>> {
         let is_purge = matches!(commit.ops[..], [Op::PurgeHistory { .. }]);
-        if is_purge && !self.deleted.lock().folders.is_empty() {
+        if is_purge && !self.deleted_files.lock().folders.is_empty() {
             self.count_deleted()?;
         }
-        let quota = |expect: &Expect| match expect {
-            Expect::Fits(max_bytes) => Some(*max_bytes),
+        let quota_limit = |expect: &Expect| match expect {
+            Expect::WithinQuota(max_bytes) => Some(*max_bytes),
             _ => None,
         };
-        let Some(max_bytes) = commit.expect.iter().filter_map(quota).min() else { return Ok(None) };
-        let mut deleted = self.deleted.lock();
-        // Each later commit adds the files that it deletes.
-        deleted.is_followed = true;
-        let changes = deleted.changes;
+        let Some(max_bytes) = commit.preconditions.iter().filter_map(quota_limit).min() else {
+            return Ok(None);
+        };
+        let mut deleted = self.deleted_files.lock();
+        // From now on, each commit adds the files that it deletes to the tally.
+        deleted.is_tracking = true;
+        let change_count = deleted.change_count;
         drop(deleted);
         let mut new_bytes: u128 = 0;
         let mut restored_bytes: u128 = 0;
         for op in &commit.ops {
             new_bytes = new_bytes.saturating_add(op.content_bytes().into());
-            if let Some(node) = op.restored() {
-                restored_bytes = restored_bytes.saturating_add(self.deleted_bytes_of(node)?);
+            if let Some(node) = op.restored_node() {
+                restored_bytes = restored_bytes.saturating_add(self.restorable_bytes(node)?);
             }
         }
         let growth = new_bytes.saturating_add(restored_bytes);
         if growth > 0 {
             let totals = self.totals.lock();
-            let bytes = totals.bytes_without(self.deleted.lock().known_bytes());
+            let bytes = totals.bytes_without(self.deleted_files.lock().known_bytes());
             drop(totals);
             if growth.saturating_add(bytes.into()) > u128::from(max_bytes) {
                 self.count_deleted()?;
             }
         }
-        Ok(Some(Quota { max_bytes, restored_bytes, changes }))
+        Ok(Some(Quota { max_bytes, restored_bytes, change_count }))
     }
 
-    /// Counts the deleted files, unless their bytes are known.
+    /// Counts the deleted files, unless their total size is already known.
     fn count_deleted(&self) -> Result<()> {
         let _counting = self.counting_deleted.lock();
         let totals = self.totals.lock();
-        // Each later commit adds the files that it deletes.
-        self.deleted.lock().is_followed = true;
+        // From now on, each commit adds the files that it deletes to the tally.
+        self.deleted_files.lock().is_tracking = true;
         drop(totals);
-        for _ in 0..ATTEMPTS_MAX {
-            if self.try_to_count_deleted()? {
+        for _ in 0..MAX_COUNT_ATTEMPTS {
+            if self.try_count_deleted()? {
                 return Ok(());
             }
         }
         let _totals = self.totals.lock();
-        self.try_to_count_deleted().map(drop)
+        self.try_count_deleted().map(drop)
     }
 
-    /// Does the same in one attempt. Returns false if a commit deleted or restored files meanwhile.
-    fn try_to_count_deleted(&self) -> Result<bool> {
-        let before = self.deleted.lock().clone();
+    /// Makes one attempt to count the deleted files. Returns false if a commit deleted or restored files in
+    /// the meantime.
+    fn try_count_deleted(&self) -> Result<bool> {
+        let before = self.deleted_files.lock().clone();
         let mut bytes = before.known_bytes();
         if before.bytes.is_none() {
-            self.each(keys::NODES, |_, value| {
+            self.for_each_pair(keys::NODES, |_, value| {
                 stop::check()?;
                 let node: Node = keys::decode(value)?;
                 if node.nlink == 0 {
-                    bytes = bytes.saturating_add(self.bytes_within(&node)?);
+                    bytes = bytes.saturating_add(self.subtree_bytes(&node)?);
                 }
                 Ok(true)
             })?;
         }
         for folder in &before.folders {
-            bytes = bytes.saturating_add(self.deleted_bytes_of(*folder)?);
+            bytes = bytes.saturating_add(self.restorable_bytes(*folder)?);
         }
-        let mut deleted = self.deleted.lock();
-        let is_current = deleted.changes == before.changes;
+        let mut deleted = self.deleted_files.lock();
+        let is_current = deleted.change_count == before.change_count;
         if is_current {
             *deleted = DeletedFiles { bytes: Some(bytes), folders: Vec::new(), ..before };
         }
         Ok(is_current)
     }
 
-    /// Returns the bytes that come back if a node is restored: 0 if it is not deleted.
-    fn deleted_bytes_of(&self, id: NodeId) -> Result<u128> {
-        match self.node_here(id)?.filter(|node| node.nlink == 0) {
-            Some(node) => self.bytes_within(&node),
+    /// Returns the number of bytes that restoring a node would add, or 0 if the node is not deleted.
+    fn restorable_bytes(&self, id: NodeId) -> Result<u128> {
+        match self.find_node(id)?.filter(|node| node.nlink == 0) {
+            Some(node) => self.subtree_bytes(&node),
             None => Ok(0),
         }
     }
 
-    /// Returns the bytes of a deleted file, or of the files in a deleted folder. A file that may also have a
-    /// name elsewhere does not count.
-    fn bytes_within(&self, top: &Node) -> Result<u128> {
-        let mut bytes = bytes_of(top.head());
+    /// Returns the size of a deleted file, or of the files in a deleted folder. Files in the folder that may
+    /// have a hard link elsewhere are not counted.
+    fn subtree_bytes(&self, top: &Node) -> Result<u128> {
+        let mut bytes = allocated_bytes_in(top.manifest_root());
         let mut folders = Vec::from_iter(top.is_folder().then_some(top.id));
         while let Some(folder) = folders.pop() {
-            self.each(&keys::entries(folder), |_, id| {
+            self.for_each_pair(&keys::entries(folder), |_, id| {
                 stop::check()?;
-                match self.node_here(keys::decode_id(id)?)? {
+                match self.find_node(keys::decode_id(id)?)? {
                     Some(node) if node.is_folder() => folders.push(node.id),
                     Some(node) if has_one_name(&node) => {
-                        bytes = bytes.saturating_add(bytes_of(node.head()));
+                        bytes = bytes.saturating_add(allocated_bytes_in(node.manifest_root()));
                     }
                     _ => {}
                 }
@@ -279,8 +287,8 @@ impl KvCatalog {
         Ok(bytes)
     }
 
-    /// Returns the node; `None` if it was deleted for good.
-    fn node_here(&self, id: NodeId) -> Result<Option<Node>> {
+    /// Returns the node, or `None` if it has been purged.
+    fn find_node(&self, id: NodeId) -> Result<Option<Node>> {
         self.kv.get(&keys::node(id))?.map(|node| keys::decode(&node)).transpose()
     }
 }

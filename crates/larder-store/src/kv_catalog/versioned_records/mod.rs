@@ -1,18 +1,19 @@
-//! Versioned records: how they are stored, changed and listed.
+//! Storage, updates and scans of versioned records.
 //!
-//! The content that a record keeps has a key of its own, so that garbage collection reads no other records.
+//! The content attached to a record is stored under a separate key, so that garbage collection does not have
+//! to read the records themselves.
 
-mod order;
+mod index_keys;
 
 use super::txn::Txn;
-use super::{ATTEMPTS_MAX, keys};
+use super::{MAX_READ_ATTEMPTS, keys};
 use crate::catalog::{
-    CatalogChange, INDEX_KEYS_MAX, IndexKey, NewRecord, RECORD_KEY_MAX_BYTES, RECORD_MAX_BYTES,
-    RECORDS_PAGE_MAX, RecordCursor, RecordScan, RecordTable, RecordVersion, VersionedRecord,
+    CatalogChange, IndexKey, MAX_INDEX_KEYS, MAX_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORDS_PER_PAGE,
+    NewRecord, RecordCursor, RecordScan, RecordTable, RecordVersion, VersionedRecord,
 };
 use crate::kv::Kv;
-use larder_core::{Error, Head, ProjectNumber, Result, Timestamp};
-use order::Span;
+use index_keys::Span;
+use larder_core::{Error, ManifestRoot, ProjectNumber, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The header that is stored before the value of a record.
@@ -21,51 +22,56 @@ struct Header {
     version: RecordVersion,
     expires: Option<Timestamp>,
     indexes: Vec<IndexKey>,
-    news: Option<ProjectNumber>,
-    has_head: bool,
+    feed_project: Option<ProjectNumber>,
+    has_root: bool,
 }
 
 /// The stored content of a record, and the version of the record that it belongs to.
-type StoredHead = (RecordVersion, Head);
+type StoredRoot = (RecordVersion, ManifestRoot);
 
-/// Decodes the content of a record from the value of its key.
+/// Decodes a record's content from its stored value.
 ///
 /// # Errors
 /// `Corrupt`.
-pub(super) fn decode_head(value: &[u8]) -> Result<Head> {
-    keys::decode::<StoredHead>(value).map(|(_, head)| head)
+pub(super) fn decode_root(value: &[u8]) -> Result<ManifestRoot> {
+    keys::decode::<StoredRoot>(value).map(|(_, root)| root)
 }
 
-pub(super) fn record_at(kv: &dyn Kv, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
-    let stored = kv.get(&keys::stored(table, key))?;
-    Ok(with_head(kv, table, key, stored)?.map(|(record, _)| record))
+pub(super) fn get_record(kv: &dyn Kv, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
+    let stored = kv.get(&keys::versioned_record(table, key))?;
+    Ok(decode_with_root(kv, table, key, stored)?.map(|(record, _)| record))
 }
 
-/// Returns the record that was read as `stored`, with its content and its keys in indexes. If the record
-/// was replaced before its content was read, returns the new one.
-fn with_head(
+/// Decodes the record `stored`, and returns it with its content and index keys. If the record was replaced
+/// before its content could be read, returns the new record.
+fn decode_with_root(
     kv: &dyn Kv,
     table: RecordTable,
     key: &[u8],
     mut stored: Option<Vec<u8>>,
 ) -> Result<Option<(VersionedRecord, Vec<IndexKey>)>> {
-    for _ in 0..ATTEMPTS_MAX {
+    for _ in 0..MAX_READ_ATTEMPTS {
         let Some(bytes) = stored else { return Ok(None) };
         let (header, value): (Header, _) = keys::decode_first(&bytes)?;
-        let Header { version, expires, indexes, has_head, .. } = header;
-        let mut record =
-            VersionedRecord { key: key.to_vec(), version, expires, value: value.to_vec(), head: None };
-        if !has_head {
+        let Header { version, expires, indexes, has_root, .. } = header;
+        let mut record = VersionedRecord {
+            key: key.to_vec(),
+            version,
+            expires,
+            value: value.to_vec(),
+            manifest_root: None,
+        };
+        if !has_root {
             return Ok(Some((record, indexes)));
         }
-        if let Some(bytes) = kv.get(&keys::head(table, key))? {
-            let (of_version, head): StoredHead = keys::decode(&bytes)?;
-            if of_version == version {
-                record.head = Some(head);
+        if let Some(bytes) = kv.get(&keys::record_root(table, key))? {
+            let (root_version, root): StoredRoot = keys::decode(&bytes)?;
+            if root_version == version {
+                record.manifest_root = Some(root);
                 return Ok(Some((record, indexes)));
             }
         }
-        stored = kv.get(&keys::stored(table, key))?;
+        stored = kv.get(&keys::versioned_record(table, key))?;
     }
     Err(Error::unavailable("a record was replaced each time it was read"))
 }
@@ -77,20 +83,21 @@ pub(super) fn scan_records(
     limit: usize,
 ) -> Result<Vec<(RecordCursor, VersionedRecord)>> {
     let span = Span::from_scan(scan);
-    let limit = limit.min(RECORDS_PAGE_MAX);
+    let limit = limit.min(MAX_RECORDS_PER_PAGE);
     let mut after = span.after(after);
     let mut found = Vec::new();
-    let mut attempts = 0..ATTEMPTS_MAX;
+    let mut attempts = 0..MAX_READ_ATTEMPTS;
     'pages: while found.len() < limit {
-        let page = kv.scan(&span.start, after.as_deref(), limit - found.len())?;
+        let page = kv.scan(&span.range_prefix, after.as_deref(), limit - found.len())?;
         if page.is_empty() {
             break;
         }
         for (key, value) in page {
             let Some(cursor) = span.cursor(&key) else { return Ok(found) };
-            match scanned(kv, scan, &cursor, value)? {
+            match resolve_entry(kv, scan, &cursor, value)? {
                 Some(record) => found.push((cursor, record)),
-                // Another record may have replaced it in the index, and sort before it.
+                // The record has left this index entry. Another record may have replaced it in the index at
+                // an earlier position, so read the page again.
                 None if scan.index.is_some() && attempts.next().is_some() => continue 'pages,
                 None => {}
             }
@@ -102,71 +109,73 @@ pub(super) fn scan_records(
 
 /// Returns the record of an index entry, or `None` if the record has lost this entry since the entry was
 /// read.
-fn scanned(
+fn resolve_entry(
     kv: &dyn Kv,
     scan: &RecordScan,
     cursor: &RecordCursor,
     value: Vec<u8>,
 ) -> Result<Option<VersionedRecord>> {
     let Some(index) = scan.index else {
-        return Ok(with_head(kv, scan.table, &cursor.0, Some(value))?.map(|(record, _)| record));
+        return Ok(decode_with_root(kv, scan.table, &cursor.0, Some(value))?.map(|(record, _)| record));
     };
-    let (index_key, key) = order::split(&cursor.0)?;
-    let stored = kv.get(&keys::stored(scan.table, key))?;
-    let found = with_head(kv, scan.table, key, stored)?;
+    let (index_key, key) = index_keys::split(&cursor.0)?;
+    let stored = kv.get(&keys::versioned_record(scan.table, key))?;
+    let found = decode_with_root(kv, scan.table, key, stored)?;
     let entry = (index, index_key);
     Ok(found.filter(|(_, indexes)| indexes.contains(&entry)).map(|(record, _)| record))
 }
 
-fn header(txn: &Txn<'_>, table: RecordTable, key: &[u8]) -> Result<Option<Header>> {
-    txn.read(&keys::stored(table, key))?.map(|bytes| keys::decode(&bytes)).transpose()
+fn read_header(txn: &Txn<'_>, table: RecordTable, key: &[u8]) -> Result<Option<Header>> {
+    txn.read(&keys::versioned_record(table, key))?.map(|bytes| keys::decode(&bytes)).transpose()
 }
 
 pub(super) fn record_version(txn: &Txn<'_>, table: RecordTable, key: &[u8]) -> Result<Option<RecordVersion>> {
-    Ok(header(txn, table, key)?.map(|header| header.version))
+    Ok(read_header(txn, table, key)?.map(|header| header.version))
 }
 
 pub(super) fn put_record(txn: &mut Txn<'_>, record: NewRecord) -> Result<()> {
     check_lengths(&record)?;
-    let NewRecord { table, key, value, mut indexes, expires, head, news } = record;
+    let NewRecord { table, key, value, mut indexes, expires, manifest_root: root, feed_project } = record;
     indexes.sort_unstable();
     indexes.dedup();
-    let (old, had_head) =
-        header(txn, table, &key)?.map_or((Vec::new(), false), |header| (header.indexes, header.has_head));
-    for index_key in old.iter().filter(|old| !indexes.contains(old)) {
-        txn.write(order::entry(table, index_key, &key), None);
+    let (old_keys, had_root) = read_header(txn, table, &key)?
+        .map_or((Vec::new(), false), |header| (header.indexes, header.has_root));
+    for index_key in old_keys.iter().filter(|old_keys| !indexes.contains(old_keys)) {
+        txn.write(index_keys::entry(table, index_key, &key), None);
     }
-    for index_key in indexes.iter().filter(|new| !old.contains(new)) {
-        if table.is_unique(index_key.0) && !txn.keys_below(&order::entries(table, index_key), 1)?.is_empty() {
+    for index_key in indexes.iter().filter(|new| !old_keys.contains(new)) {
+        if table.is_unique(index_key.0)
+            && !txn.keys_with_prefix(&index_keys::entry_prefix(table, index_key), 1)?.is_empty()
+        {
             return Err(Error::exists("another record has the same key in a unique index"));
         }
-        txn.write(order::entry(table, index_key, &key), Some(Vec::new()));
+        txn.write(index_keys::entry(table, index_key, &key), Some(Vec::new()));
     }
     let version = next_record_version(txn)?;
-    let has_head = head.is_some();
-    if has_head || had_head {
-        txn.write(keys::head(table, &key), head.map(|head| keys::encode(&(version, head))));
+    let has_root = root.is_some();
+    if has_root || had_root {
+        txn.write(keys::record_root(table, &key), root.map(|root| keys::encode(&(version, root))));
     }
-    let mut stored = keys::encode(&Header { version, expires, indexes, news, has_head });
+    let mut stored = keys::encode(&Header { version, expires, indexes, feed_project, has_root });
     stored.extend_from_slice(&value);
-    txn.write(keys::stored(table, &key), Some(stored));
-    report_record(txn, table, key, news)
+    txn.write(keys::versioned_record(table, &key), Some(stored));
+    report_record(txn, table, key, feed_project)
 }
 
 pub(super) fn remove_record(txn: &mut Txn<'_>, table: RecordTable, key: Vec<u8>) -> Result<()> {
-    let Some(header) = header(txn, table, &key)? else { return Ok(()) };
+    let Some(header) = read_header(txn, table, &key)? else { return Ok(()) };
     for index_key in &header.indexes {
-        txn.write(order::entry(table, index_key, &key), None);
+        txn.write(index_keys::entry(table, index_key, &key), None);
     }
-    if header.has_head {
-        txn.write(keys::head(table, &key), None);
+    if header.has_root {
+        txn.write(keys::record_root(table, &key), None);
     }
-    txn.write(keys::stored(table, &key), None);
-    report_record(txn, table, key, header.news)
+    txn.write(keys::versioned_record(table, &key), None);
+    report_record(txn, table, key, header.feed_project)
 }
 
-/// Returns the version of the records that this commit puts. It is above all earlier ones, and also above
-/// those that a restored backup does not contain, because the clock has gone on.
+/// Returns the version for the records that this commit puts. It is greater than all earlier versions.
+/// Because it is based on the clock, it also exceeds any versions lost by restoring a backup.
 fn next_record_version(txn: &mut Txn<'_>) -> Result<RecordVersion> {
     let last = txn.read_before(keys::LAST_VERSION)?.map(|bytes| keys::decode::<u64>(&bytes)).transpose()?;
     let now_us = u64::try_from(txn.at.0 / 1000).unwrap_or_default();
@@ -175,43 +184,47 @@ fn next_record_version(txn: &mut Txn<'_>) -> Result<RecordVersion> {
     Ok(RecordVersion(version))
 }
 
-/// Adds the change of a record to the feed of the project for which it is news.
+/// Reports a record change in the feed of the project `feed_project`, if any.
 fn report_record(
     txn: &mut Txn<'_>,
     table: RecordTable,
     key: Vec<u8>,
-    news: Option<ProjectNumber>,
+    feed_project: Option<ProjectNumber>,
 ) -> Result<()> {
-    let Some(project) = news else { return Ok(()) };
-    if txn.news.replace(project).is_some_and(|other| other != project) {
-        return Err(Error::invalid("a commit changes records that are news for two projects"));
+    let Some(project) = feed_project else { return Ok(()) };
+    if txn.feed_project.replace(project).is_some_and(|other| other != project) {
+        return Err(Error::invalid("a commit cannot notify two projects of record changes"));
     }
     txn.committed.changes.push(CatalogChange::Record { table, key });
     Ok(())
 }
 
-/// Returns the project whose feed gets the changes of this commit. `own` is that of the catalog.
+/// Returns the project whose feed receives this commit's changes. `own` is the catalog's own project.
 ///
 /// # Errors
-/// `Invalid` if the feed of another project would get changes of nodes.
-pub(super) fn project_of_feed(txn: &Txn<'_>, own: ProjectNumber) -> Result<ProjectNumber> {
-    let project = txn.news.unwrap_or(own);
+/// `Invalid` if node changes would end up in another project's feed.
+pub(super) fn feed_project(txn: &Txn<'_>, own: ProjectNumber) -> Result<ProjectNumber> {
+    let project = txn.feed_project.unwrap_or(own);
     if project == own
         || txn.committed.changes.iter().all(|change| matches!(change, CatalogChange::Record { .. }))
     {
         return Ok(project);
     }
-    Err(Error::invalid(format!("a commit with news for project {project} changes nodes of another one")))
+    Err(Error::invalid(format!(
+        "a commit that notifies project {project} cannot change the nodes of another project"
+    )))
 }
 
 fn check_lengths(record: &NewRecord) -> Result<()> {
-    let is_long = |key: &Vec<u8>| key.len() > RECORD_KEY_MAX_BYTES;
+    let is_too_long = |key: &Vec<u8>| key.len() > MAX_RECORD_KEY_BYTES;
     let NewRecord { table, key, value, indexes, .. } = record;
-    if is_long(key) || value.len() > RECORD_MAX_BYTES {
+    if is_too_long(key) || value.len() > MAX_RECORD_BYTES {
         return Err(Error::invalid(format!("record in {table:?} is too long")));
     }
-    if indexes.len() > INDEX_KEYS_MAX || indexes.iter().any(|(_, key)| is_long(key)) {
-        return Err(Error::invalid(format!("record in {table:?} has too many or too long keys in indexes")));
+    if indexes.len() > MAX_INDEX_KEYS || indexes.iter().any(|(_, key)| is_too_long(key)) {
+        return Err(Error::invalid(format!(
+            "record in {table:?} has too many index keys, or one that is too long"
+        )));
     }
     Ok(())
 }

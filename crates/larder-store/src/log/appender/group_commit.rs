@@ -1,9 +1,9 @@
 //! Group commit: concurrent callers share one sync of the log.
 //!
-//! A sync covers what was appended before it begins. Later callers wait for the next one. One of them starts
-//! it as soon as the disk is free, and the others are not woken before it ends.
+//! A sync covers everything appended before it starts. Later callers wait for the next sync. One of them
+//! starts that sync as soon as the disk is free, and the others sleep until it completes.
 //!
-//! See `docs/decisions/0401-what-small-requests-cost.md`.
+//! See `docs/decisions/0401-small-request-cost.md`.
 
 use crate::log::format::position::LogPosition;
 use larder_core::{Error, Result};
@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 pub struct SyncStats {
     /// Number of syncs.
     pub count: u64,
-    /// Number of calls that had to wait for one.
+    /// Number of calls that had to wait for a sync.
     pub waiters: u64,
 }
 
@@ -22,28 +22,28 @@ pub struct SyncStats {
 #[derive(Default)]
 pub(super) struct GroupCommit {
     state: Mutex<SyncState>,
-    /// One signal for the syncs with an even number, and one for those with an odd number. Two are enough,
-    /// because callers wait for the running sync or for the next one.
+    /// One condition variable for even-numbered syncs and one for odd-numbered syncs. Two are enough, because
+    /// callers only wait for the running sync or the next one.
     changed: [Condvar; 2],
 }
 
 #[derive(Default)]
 struct SyncState {
-    /// Everything before it is durable.
+    /// Everything before this position is durable.
     durable: LogPosition,
-    /// Set while a sync runs: everything before it will then be durable.
-    running: Option<LogPosition>,
-    failed: Option<String>,
-    /// The count is also the number of the running sync, or else of the next one.
+    /// The position that the running sync will make durable, if a sync is running.
+    running_to: Option<LogPosition>,
+    failure: Option<String>,
+    /// `stats.count` doubles as the number of the running sync, or of the next one if none is running.
     stats: SyncStats,
 }
 
 impl GroupCommit {
-    /// Waits until everything before `position` is durable. If no sync is running, this caller carries out
-    /// `sync` for all callers that wait. `end` returns the end of the log, and must not wait for a sync.
+    /// Waits until everything before `position` is durable. If no sync is running, this caller runs `sync` on
+    /// behalf of all waiters. `end` returns the end of the log and must not wait for a sync.
     ///
     /// # Errors
-    /// Returns the error of `sync`, also to all later callers.
+    /// `Unavailable` if `sync` fails. All later calls then fail too.
     pub(super) fn wait_durable(
         &self,
         position: LogPosition,
@@ -53,58 +53,59 @@ impl GroupCommit {
         let mut state = self.state.lock();
         state.stats.waiters += u64::from(state.durable < position);
         loop {
-            if let Some(why) = &state.failed {
-                return Err(Error::unavailable(format!("cannot sync the store: {why}")));
+            if let Some(reason) = &state.failure {
+                return Err(Error::unavailable(format!("cannot sync the store: {reason}")));
             }
             if state.durable >= position {
                 return Ok(());
             }
-            if let Some(covered) = state.running {
+            if let Some(covered) = state.running_to {
                 let number = state.stats.count + u64::from(position > covered);
-                self.signal_of(number).wait(&mut state);
+                self.condvar_for(number).wait(&mut state);
                 continue;
             }
-            // An append may hold the end of the log for long. Meanwhile, others can return.
+            // `end` takes the log lock, which an append may hold for a long time. Unlock the state in the
+            // meantime, so that other callers can return.
             let count = state.stats.count;
             let covered = MutexGuard::unlocked(&mut state, &end);
-            if state.running.is_some() || state.stats.count != count {
-                // Another caller was faster.
+            if state.running_to.is_some() || state.stats.count != count {
+                // Another caller started a sync while the state was unlocked.
                 continue;
             }
-            state.running = Some(covered);
+            state.running_to = Some(covered);
             drop(state);
             let outcome = sync();
             state = self.state.lock();
-            state.running = None;
+            state.running_to = None;
             let number = state.stats.count;
             state.stats.count += 1;
             match outcome {
                 Ok(()) => {
                     state.durable = covered;
-                    // Starts the next sync before the callers of this one continue, so that the disk is busy.
-                    self.signal_of(number + 1).notify_one();
+                    // Start the next sync before waking the waiters of this one, to keep the disk busy.
+                    self.condvar_for(number + 1).notify_one();
                 }
                 Err(error) => {
-                    state.failed = Some(error.to_string());
-                    self.signal_of(number + 1).notify_all();
+                    state.failure = Some(error.to_string());
+                    self.condvar_for(number + 1).notify_all();
                 }
             }
-            self.signal_of(number).notify_all();
+            self.condvar_for(number).notify_all();
         }
     }
 
     /// Returns true if [`GroupCommit::wait_durable`] would succeed at once.
     pub(super) fn is_durable(&self, position: LogPosition) -> bool {
         let state = self.state.lock();
-        state.failed.is_none() && state.durable >= position
+        state.failure.is_none() && state.durable >= position
     }
 
     pub(super) fn stats(&self) -> SyncStats {
         self.state.lock().stats
     }
 
-    /// Returns the signal for callers that need the sync with this number.
-    fn signal_of(&self, number: u64) -> &Condvar {
+    /// Returns the condition variable for callers that need the sync with this number.
+    fn condvar_for(&self, number: u64) -> &Condvar {
         &self.changed[(number % 2) as usize]
     }
 }
@@ -116,7 +117,7 @@ mod tests {
     use std::sync::mpsc::{Receiver, Sender, channel};
     use std::thread;
 
-    /// A log whose syncs end when the test sends their outcomes.
+    /// A log whose syncs block until the test sends their outcomes.
     struct SlowLog {
         group_commit: GroupCommit,
         end: AtomicU64,
@@ -138,15 +139,15 @@ mod tests {
             self.group_commit.wait_durable(position, end, sync)
         }
 
-        /// Returns once a sync is running. It does not cover what is stored later.
-        fn await_sync(&self) {
-            while self.group_commit.state.lock().running.is_none() {
+        /// Returns once a sync is running. That sync does not cover records that are stored later.
+        fn wait_for_sync(&self) {
+            while self.group_commit.state.lock().running_to.is_none() {
                 thread::yield_now();
             }
         }
 
-        /// Returns once `count` calls have waited, or still wait.
-        fn await_waiters(&self, count: u64) {
+        /// Blocks until `count` calls have had to wait for a sync.
+        fn wait_for_waiters(&self, count: u64) {
             while self.group_commit.stats().waiters < count {
                 thread::yield_now();
             }
@@ -158,9 +159,9 @@ mod tests {
         let (log, outcomes) = SlowLog::new();
         thread::scope(|scope| {
             let first = scope.spawn(|| log.store());
-            log.await_sync();
+            log.wait_for_sync();
             let later = [(); 3].map(|()| scope.spawn(|| log.store()));
-            log.await_waiters(4);
+            log.wait_for_waiters(4);
             outcomes.send(Ok(())).expect("a sync is running");
             // The first caller returns although the next sync is still running.
             first.join().expect("no panic").expect("the first record is durable");
@@ -185,13 +186,13 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_sync_no_caller_waits_for_another() {
+    fn failed_sync_fails_all_current_and_later_callers() {
         let (log, outcomes) = SlowLog::new();
         thread::scope(|scope| {
             let first = scope.spawn(|| log.store());
-            log.await_sync();
+            log.wait_for_sync();
             let later = [(); 3].map(|()| scope.spawn(|| log.store()));
-            log.await_waiters(4);
+            log.wait_for_waiters(4);
             outcomes.send(Err(Error::unavailable("the disk is gone"))).expect("a sync is running");
             for caller in later.into_iter().chain([first]) {
                 assert!(caller.join().expect("no panic").is_err());

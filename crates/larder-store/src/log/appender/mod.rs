@@ -1,38 +1,37 @@
-//! Appends records at the end of the log, under one lock, with group commit: concurrent callers share one
-//! fdatasync.
+//! Appends records to the log under a single lock. Concurrent callers share one fdatasync (group commit).
 //!
-//! A record never changes once it was appended. After a failed sync, nothing more is appended: the kernel may
-//! have dropped what it could not write, and report success the next time.
+//! Records are immutable once appended. After a failed sync, all further appends are rejected, because the
+//! kernel may have dropped the pages it could not write and report success on the next sync.
 
 mod group_commit;
+mod padding;
 mod replica;
-mod tail;
 
 pub use group_commit::SyncStats;
 pub(crate) use replica::Replica;
 
 use super::disk::DiskFile;
 use super::format::position::LogPosition;
-use super::format::record::{HEADER_BYTES, Header, PAYLOAD_MAX_BYTES, RecordKind};
+use super::format::record::{HEADER_BYTES, Header, MAX_PAYLOAD_BYTES, RecordKind};
 use super::segments::Segments;
 use group_commit::GroupCommit;
 use larder_core::{ChunkId, Error, Result};
+use padding::Padding;
 use parking_lot::{Mutex, MutexGuard};
 use std::fmt::Display;
 use std::io::IoSlice;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use tail::Tail;
 
 /// The number of appended bytes after which the kernel is asked to start writing, so that a sync has little
 /// left to write.
 const WRITEBACK_BYTES: u32 = 8 << 20;
-/// The approximate size of one write of a batch.
+/// A batch is written in pieces of approximately this size.
 const BATCH_WRITE_BYTES: usize = 4 << 20;
-/// The maximum size of a batch. A batch lies in one segment, which may exceed its normal length for it, and
-/// offsets have 32 bits.
-const BATCH_MAX_BYTES: usize = 2 << 30;
+/// The maximum size of a batch. A batch must lie within one segment, which may grow beyond its normal size to
+/// hold it, and offsets are 32 bits.
+const MAX_BATCH_BYTES: usize = 2 << 30;
 
 /// The writing end of the log.
 pub(crate) struct Appender {
@@ -40,10 +39,10 @@ pub(crate) struct Appender {
     segment_bytes: u32,
     log: Mutex<LogEnd>,
     group_commit: GroupCommit,
-    /// With one, only what it has is durable.
+    /// If set, data counts as durable only once the replica has it too.
     replica: OnceLock<Replica>,
     /// The position after the last batch.
-    committed: AtomicU64,
+    last_batch_end: AtomicU64,
 }
 
 /// The end of the log, where records are appended.
@@ -51,15 +50,15 @@ struct LogEnd {
     /// The current segment.
     file: Arc<DiskFile>,
     end: LogPosition,
-    tail: Tail,
+    padding: Padding,
     /// Earlier segments that are not durable yet.
-    rolled: Vec<Arc<DiskFile>>,
-    names_changed: bool,
-    /// Offset up to which the kernel was asked to write.
-    started: u32,
-    refuses: Option<String>,
+    unsynced_segments: Vec<Arc<DiskFile>>,
+    needs_dir_sync: bool,
+    /// The offset up to which writeback has been requested.
+    writeback_offset: u32,
+    poisoned: Option<String>,
     /// True once the store is being closed.
-    is_finished: bool,
+    is_closed: bool,
 }
 
 /// An encoded payload.
@@ -86,8 +85,8 @@ pub(crate) struct ChunkRecord<'a> {
 struct AppendStart {
     end: LogPosition,
     file: Arc<DiskFile>,
-    /// Length of [`LogEnd::rolled`].
-    rolled: usize,
+    /// Length of [`LogEnd::unsynced_segments`].
+    unsynced_segment_count: usize,
 }
 
 /// The lock on the end of the log.
@@ -97,35 +96,35 @@ pub(crate) struct LogEndGuard<'a> {
 }
 
 impl Appender {
-    /// Continues the log at the end of `unsynced`, the part that does not count as durable. Creates the
-    /// segment of that position if it does not exist.
+    /// Opens the log for appending at the end of `unsynced`, the range not yet known to be durable. Creates
+    /// the segment for that position if it does not exist.
     pub(crate) fn open(
         segments: Arc<Segments>,
         segment_bytes: u32,
         unsynced: Range<LogPosition>,
     ) -> Result<Self> {
         let Range { start, end } = unsynced;
-        let mut rolled = Vec::new();
+        let mut unsynced_segments = Vec::new();
         let numbers = segments.numbers();
         for number in numbers.iter().filter(|n| **n >= start.segment() && **n < end.segment()) {
-            rolled.push(segments.file(*number)?);
+            unsynced_segments.push(segments.file(*number)?);
         }
-        let fresh = !numbers.contains(&end.segment());
+        let is_new = !numbers.contains(&end.segment());
         let number = end.segment();
-        let file = if fresh { segments.create(number, 0)? } else { segments.file(number)? };
-        let end = if fresh { LogPosition::first_in(number) } else { end };
+        let file = if is_new { segments.create(number, 0)? } else { segments.file(number)? };
+        let end = if is_new { LogPosition::first_in(number) } else { end };
         file.truncate(end.offset().into())?;
-        let tail = Tail::new(segment_bytes, end);
-        let started = end.offset();
+        let padding = Padding::new(segment_bytes, end);
+        let writeback_offset = end.offset();
         let log = LogEnd {
             file,
             end,
-            tail,
-            rolled,
-            names_changed: true,
-            started,
-            refuses: None,
-            is_finished: false,
+            padding,
+            unsynced_segments,
+            needs_dir_sync: true,
+            writeback_offset,
+            poisoned: None,
+            is_closed: false,
         };
         Ok(Self {
             segments,
@@ -133,19 +132,19 @@ impl Appender {
             log: Mutex::new(log),
             group_commit: GroupCommit::default(),
             replica: OnceLock::new(),
-            committed: AtomicU64::new(end.0),
+            last_batch_end: AtomicU64::new(end.0),
         })
     }
 
-    /// Has each sync from now on store its bytes in `replica`, too.
+    /// Makes all future syncs also store their bytes in `replica`.
     pub(crate) fn replicate(&self, replica: Replica) {
         self.replica.get_or_init(|| replica);
     }
 
-    /// With a replica, returns the position after the last batch. Clients may see what is before it only once
-    /// it is durable: the next owner of the drive could lack it.
-    pub(crate) fn shown_end(&self) -> Option<LogPosition> {
-        self.replica.get().map(|_| LogPosition(self.committed.load(Ordering::Acquire)))
+    /// If there is a replica, returns the position after the last batch. Data before this position must be
+    /// durable before clients see it, because the next primary might otherwise not have it.
+    pub(crate) fn committed_end(&self) -> Option<LogPosition> {
+        self.replica.get().map(|_| LogPosition(self.last_batch_end.load(Ordering::Acquire)))
     }
 
     /// Returns true if everything before `position` is durable. Does not wait for a sync.
@@ -160,9 +159,9 @@ impl Appender {
     /// disk is then uncertain.
     pub(crate) fn lock(&self) -> Result<LogEndGuard<'_>> {
         let log = self.log.lock();
-        if let Some(why) = &log.refuses {
+        if let Some(reason) = &log.poisoned {
             return Err(Error::unavailable(format!(
-                "the store accepts no writes until the server or the mount is started again: {why}"
+                "the store rejects writes until the server or mount is restarted: {reason}"
             )));
         }
         Ok(LogEndGuard { log, appender: self })
@@ -173,30 +172,31 @@ impl Appender {
         self.log.lock().end
     }
 
-    /// Checks that the log was neither deleted nor moved. Another store may be in its place by now.
+    /// Checks that the log has not been deleted or moved, in which case another store might now be at its
+    /// path.
     ///
     /// # Errors
-    /// `Unavailable` if the current segment is not there, and errors of fstat(2).
+    /// `Unavailable` if the current segment is gone; any error from fstat(2).
     pub(crate) fn check_in_place(&self) -> Result<()> {
         self.log.lock().file.check_in_place()
     }
 
-    /// Waits until everything before `position` is durable. The first caller syncs for all callers that wait.
+    /// Waits until everything before `position` is durable. The first caller syncs on behalf of all waiters.
     ///
     /// # Errors
-    /// Returns errors of fdatasync(2). After one, the store refuses writes.
+    /// Any error from fdatasync(2). After such an error, the store rejects writes.
     pub(crate) fn wait_durable(&self, position: LogPosition) -> Result<()> {
         self.group_commit.wait_durable(position, || self.end(), || self.sync_now())
     }
 
-    /// Refuses further records, because the store is being closed: the last checkpoint would miss them. Cuts
-    /// off the zeros behind the last record. If that fails, the next start cuts them off.
-    pub(crate) fn finish(&self) {
+    /// Rejects further appends while the store is closing, because the final checkpoint would miss them. Also
+    /// truncates the zero padding after the last record. If that fails, the next startup truncates it.
+    pub(crate) fn close(&self) {
         let mut log = self.log.lock();
-        log.is_finished = true;
-        log.tail.finish();
-        if let Err(error) = log.cut_tail() {
-            tracing::debug!(%error, "zeros remain behind the log");
+        log.is_closed = true;
+        log.padding.disable();
+        if let Err(error) = log.truncate_padding() {
+            tracing::debug!(%error, "truncating the log's padding failed");
         }
     }
 
@@ -206,20 +206,20 @@ impl Appender {
     }
 
     fn sync_now(&self) -> Result<()> {
-        let (files, end, names_changed) = {
+        let (files, end, needs_dir_sync) = {
             let mut log = self.log.lock();
-            let LogEnd { file, end, tail, .. } = &mut *log;
-            tail.renew(file, *end);
-            let mut files = log.rolled.clone();
+            let LogEnd { file, end, padding, .. } = &mut *log;
+            padding.extend(file, *end);
+            let mut files = log.unsynced_segments.clone();
             files.push(log.file.clone());
-            (files, log.end, log.names_changed)
+            (files, log.end, log.needs_dir_sync)
         };
         let sync = || {
             files.iter().try_for_each(|file| file.sync())?;
-            if names_changed { self.segments.sync_names() } else { Ok(()) }
+            if needs_dir_sync { self.segments.sync_dir() } else { Ok(()) }
         };
         let mut outcome = Ok(());
-        let stored = match self.replica.get() {
+        let replicated = match self.replica.get() {
             Some(replica) => replica.store(&self.segments, end, || outcome = sync()),
             None => {
                 outcome = sync();
@@ -227,20 +227,21 @@ impl Appender {
             }
         };
         let mut log = self.log.lock();
-        // The kernel also syncs a file that was deleted, without an error. Garbage collection never deletes
-        // the current segment, so only something outside the store can have done it.
+        // Syncing a deleted file succeeds, so check explicitly. Garbage collection never deletes the current
+        // segment, so only something outside the store can have done that.
         let outcome = outcome.and_then(|()| log.file.check_not_deleted());
-        match outcome.inspect_err(|_| self.segments.record_failed_sync()).and(stored) {
+        match outcome.inspect_err(|_| self.segments.record_failed_sync()).and(replicated) {
             Ok(()) => {
-                // Only this thread removes from the list, and others append to it.
-                log.rolled.drain(..files.len() - 1);
-                // The name of a segment that was created meanwhile may not be durable yet.
-                log.names_changed &= log.end.segment() != end.segment();
+                // The synced segments are still at the front of the list, because other threads only append
+                // to it.
+                log.unsynced_segments.drain(..files.len() - 1);
+                // If a segment was created during the sync, its directory entry may not be durable yet.
+                log.needs_dir_sync &= log.end.segment() != end.segment();
                 Ok(())
             }
             Err(error) => {
                 // After a failed fsync the kernel may drop dirty pages and report success the next time.
-                log.refuses = Some(error.to_string());
+                log.poisoned = Some(error.to_string());
                 Err(error)
             }
         }
@@ -248,8 +249,8 @@ impl Appender {
 }
 
 impl LogEnd {
-    fn cut_tail(&mut self) -> Result<()> {
-        self.tail.cut(&self.file, self.end)
+    fn truncate_padding(&mut self) -> Result<()> {
+        self.padding.truncate(&self.file, self.end)
     }
 }
 
@@ -263,25 +264,25 @@ impl LogEndGuard<'_> {
     /// header with the actual position.
     ///
     /// # Errors
-    /// Same as [`LogEndGuard::chunks`].
-    pub(crate) fn chunk(&mut self, header: Header, stored: &[u8]) -> Result<Header> {
-        self.chunks(&[ChunkRecord { header, stored }]).map(|headers| headers[0])
+    /// Same as [`LogEndGuard::append_chunks`].
+    pub(crate) fn append_chunk(&mut self, header: Header, stored: &[u8]) -> Result<Header> {
+        self.append_chunks(&[ChunkRecord { header, stored }]).map(|headers| headers[0])
     }
 
     /// Appends CHUNK records with one write. Returns their headers with the actual positions.
     ///
     /// # Errors
-    /// `Invalid` if a payload is longer than [`PAYLOAD_MAX_BYTES`], `NoSpace` and other errors of the disk.
+    /// `Invalid` if a payload is longer than [`MAX_PAYLOAD_BYTES`], `NoSpace` and other errors of the disk.
     /// After an error nothing has changed.
-    pub(crate) fn chunks(&mut self, records: &[ChunkRecord<'_>]) -> Result<Vec<Header>> {
+    pub(crate) fn append_chunks(&mut self, records: &[ChunkRecord<'_>]) -> Result<Vec<Header>> {
         for ChunkRecord { header, stored } in records {
             check_payload(format_args!("chunk {}", header.id), stored.len())?;
         }
         let begin = self.begin()?;
-        self.try_chunks(records).map_err(|error| self.undo(&begin, error))
+        self.try_append_chunks(records).map_err(|error| self.undo(&begin, error))
     }
 
-    fn try_chunks(&mut self, records: &[ChunkRecord<'_>]) -> Result<Vec<Header>> {
+    fn try_append_chunks(&mut self, records: &[ChunkRecord<'_>]) -> Result<Vec<Header>> {
         let total: usize = records.iter().map(|record| HEADER_BYTES + record.stored.len()).sum();
         self.roll_if_full(total)?;
         let format = self.appender.segments.format();
@@ -304,48 +305,49 @@ impl LogEndGuard<'_> {
     /// records.
     ///
     /// # Errors
-    /// `Invalid` if a payload is longer than [`PAYLOAD_MAX_BYTES`] or the batch is too long, `NoSpace` and
+    /// `Invalid` if a payload is longer than [`MAX_PAYLOAD_BYTES`] or the batch is too long, `NoSpace` and
     /// other errors of the disk. After an error nothing has changed.
-    pub(crate) fn batch(&mut self, payloads: &[Payload]) -> Result<Vec<Header>> {
-        // Only a long value makes a payload this long, and it has a payload of its own.
+    pub(crate) fn append_batch(&mut self, payloads: &[Payload]) -> Result<Vec<Header>> {
+        // Payloads are normally well below the limit. Only a large value, which gets a payload of its own,
+        // can exceed it.
         for payload in payloads {
             check_payload("value in a commit", payload.bytes.len().max(payload.raw_len as usize))?;
         }
         let begin = self.begin()?;
-        self.try_batch(payloads).map_err(|error| self.undo(&begin, error))
+        self.try_append_batch(payloads).map_err(|error| self.undo(&begin, error))
     }
 
-    fn try_batch(&mut self, payloads: &[Payload]) -> Result<Vec<Header>> {
+    fn try_append_batch(&mut self, payloads: &[Payload]) -> Result<Vec<Header>> {
         let format = self.appender.segments.format();
         // A batch never spans two segments: if one of them were compacted away, the rest would be invalid.
         let total =
             payloads.iter().map(|payload| HEADER_BYTES + payload.bytes.len()).sum::<usize>() + HEADER_BYTES;
-        if total > BATCH_MAX_BYTES {
+        if total > MAX_BATCH_BYTES {
             return Err(Error::invalid(format!(
-                "commit is too large: {total} bytes, at most {BATCH_MAX_BYTES}"
+                "commit is too large: {total} bytes, at most {MAX_BATCH_BYTES}"
             )));
         }
         self.roll_if_full(total)?;
         let mut headers = Vec::with_capacity(payloads.len());
-        let mut waiting = Vec::with_capacity(total.min(2 * BATCH_WRITE_BYTES));
+        let mut buffer = Vec::with_capacity(total.min(2 * BATCH_WRITE_BYTES));
         let mut crc_of_crcs = 0;
         for payload in payloads {
             let crc = crc32c::crc32c(&payload.bytes);
             crc_of_crcs = crc32c::crc32c_append(crc_of_crcs, &crc.to_le_bytes());
-            if waiting.len() >= BATCH_WRITE_BYTES {
-                self.write(&mut [IoSlice::new(&waiting)])?;
-                waiting.clear();
+            if buffer.len() >= BATCH_WRITE_BYTES {
+                self.write(&mut [IoSlice::new(&buffer)])?;
+                buffer.clear();
             }
-            let header = self.header(RecordKind::Meta, payload, crc, waiting.len());
-            waiting.extend_from_slice(&format.encode(&header));
-            waiting.extend_from_slice(&payload.bytes);
+            let header = self.header(RecordKind::Meta, payload, crc, buffer.len());
+            buffer.extend_from_slice(&format.encode(&header));
+            buffer.extend_from_slice(&payload.bytes);
             headers.push(header);
         }
-        let end = Payload { flags: 0, raw_len: payloads.len() as u32, bytes: Vec::new(), edits: 0 };
-        let header = self.header(RecordKind::Commit, &end, crc_of_crcs, waiting.len());
-        waiting.extend_from_slice(&format.encode(&header));
-        self.write(&mut [IoSlice::new(&waiting)])?;
-        self.appender.committed.store(self.log.end.0, Ordering::Release);
+        let commit = Payload { flags: 0, raw_len: payloads.len() as u32, bytes: Vec::new(), edits: 0 };
+        let header = self.header(RecordKind::Commit, &commit, crc_of_crcs, buffer.len());
+        buffer.extend_from_slice(&format.encode(&header));
+        self.write(&mut [IoSlice::new(&buffer)])?;
+        self.appender.last_batch_end.store(self.log.end.0, Ordering::Release);
         Ok(headers)
     }
 
@@ -354,44 +356,51 @@ impl LogEndGuard<'_> {
     /// # Errors
     /// `NoSpace`, `Unavailable` and other errors of the disk. After an error nothing has changed.
     pub(crate) fn roll(&mut self) -> Result<()> {
-        // The next segment could replace one of another store.
+        // If the directory was replaced, creating the next segment could overwrite another store's segment.
         self.log.file.check_in_place()?;
-        // Before the next segment exists: only at the end of the last one, zeros are not damage.
-        self.log.cut_tail()?;
+        // Truncate before creating the next segment, because trailing zeros count as damage in any segment
+        // but the last.
+        self.log.truncate_padding()?;
         let number = self.log.end.segment() + 1;
         let file = self.appender.segments.create(number, self.log.end.offset())?;
         let old = std::mem::replace(&mut self.log.file, file);
-        self.log.rolled.push(old);
+        self.log.unsynced_segments.push(old);
         self.log.end = LogPosition::first_in(number);
-        self.log.started = 0;
-        self.log.names_changed = true;
+        self.log.writeback_offset = 0;
+        self.log.needs_dir_sync = true;
         Ok(())
     }
 
-    /// Releases the lock. If much was appended, asks the kernel to start writing, and allocates the next
+    /// Releases the lock. If enough data has been appended, starts writeback and preallocates the next
     /// blocks.
     pub(crate) fn release(mut self) {
-        let from = self.log.started;
+        let from = self.log.writeback_offset;
         let end = self.log.end;
         let to = end.offset();
         if to - from < WRITEBACK_BYTES {
             return;
         }
-        self.log.started = to;
+        self.log.writeback_offset = to;
         let file = self.log.file.clone();
-        self.log.tail.allocate(&file, end);
+        self.log.padding.preallocate(&file, end);
         drop(self);
         file.start_writeback(from.into(), (to - from).into());
     }
 
-    /// Returns the header of a record that starts `ahead` bytes after the end.
-    fn header(&self, kind: RecordKind, payload: &Payload, payload_crc: u32, ahead: usize) -> Header {
+    /// Returns the header of a record that starts `offset_from_end` bytes after the end of the log.
+    fn header(
+        &self,
+        kind: RecordKind,
+        payload: &Payload,
+        payload_crc: u32,
+        offset_from_end: usize,
+    ) -> Header {
         Header {
             kind,
             flags: payload.flags,
             stored_len: payload.bytes.len() as u32,
             raw_len: payload.raw_len,
-            position: LogPosition(self.log.end.0 + ahead as u64),
+            position: LogPosition(self.log.end.0 + offset_from_end as u64),
             id: ChunkId::HOLE,
             payload_crc,
         }
@@ -399,8 +408,8 @@ impl LogEndGuard<'_> {
 
     fn roll_if_full(&mut self, len: usize) -> Result<()> {
         let at = self.log.end.offset();
-        let full = at as usize + len > self.appender.segment_bytes as usize && at > HEADER_BYTES as u32;
-        if full { self.roll() } else { Ok(()) }
+        let is_full = at as usize + len > self.appender.segment_bytes as usize && at > HEADER_BYTES as u32;
+        if is_full { self.roll() } else { Ok(()) }
     }
 
     fn write(&mut self, parts: &mut [IoSlice<'_>]) -> Result<()> {
@@ -412,16 +421,20 @@ impl LogEndGuard<'_> {
     }
 
     fn begin(&self) -> Result<AppendStart> {
-        if self.log.is_finished {
+        if self.log.is_closed {
             return Err(Error::unavailable("the store is closed"));
         }
-        Ok(AppendStart { end: self.log.end, file: self.log.file.clone(), rolled: self.log.rolled.len() })
+        Ok(AppendStart {
+            end: self.log.end,
+            file: self.log.file.clone(),
+            unsynced_segment_count: self.log.unsynced_segments.len(),
+        })
     }
 
     /// Undoes all appends since `begin`, so that an incomplete record does not hide later ones. Returns
     /// `error`.
     fn undo(&mut self, begin: &AppendStart, error: Error) -> Error {
-        let AppendStart { end, file, rolled } = begin;
+        let AppendStart { end, file, unsynced_segment_count } = begin;
         let last = self.log.end.segment();
         let undo = || {
             (end.segment() + 1..=last).try_for_each(|number| self.appender.segments.remove(number))?;
@@ -430,21 +443,24 @@ impl LogEndGuard<'_> {
         let undone = undo();
         self.log.end = *end;
         self.log.file = file.clone();
-        self.log.tail.end = LogPosition::default();
-        self.log.rolled.truncate(*rolled);
-        self.log.started = self.log.started.min(end.offset());
-        if let Err(worse) = undone {
-            self.log.refuses = Some(worse.to_string());
+        self.log.padding.end = LogPosition::default();
+        self.log.unsynced_segments.truncate(*unsynced_segment_count);
+        self.log.writeback_offset = self.log.writeback_offset.min(end.offset());
+        if let Err(undo_error) = undone {
+            self.log.poisoned = Some(undo_error.to_string());
         }
         error
     }
 }
 
-/// Checks the length of a payload, because replay takes a record with a longer one for damage. This applies
-/// to the plain payload of a META record, too. `what` is the content of the payload.
-fn check_payload(what: impl Display, len: usize) -> Result<()> {
-    if len > PAYLOAD_MAX_BYTES as usize {
-        return Err(Error::invalid(format!("{what} is too large: {len} bytes, at most {PAYLOAD_MAX_BYTES}")));
+/// Checks the length of a payload, because replay treats an oversized record as damage. The limit also
+/// applies to the decoded payload of a META record. `description` identifies the payload in the error
+/// message.
+fn check_payload(description: impl Display, len: usize) -> Result<()> {
+    if len > MAX_PAYLOAD_BYTES as usize {
+        return Err(Error::invalid(format!(
+            "{description} is too large: {len} bytes, at most {MAX_PAYLOAD_BYTES}"
+        )));
     }
     Ok(())
 }

@@ -1,101 +1,114 @@
-//! The tail: zeros behind the last record of the current segment, which later records replace.
+//! Zero padding after the last record of the current segment, which later records overwrite.
 //!
-//! A sync of such a record need not wait for the journal of the file system, because neither the length of
-//! the file nor its blocks have changed: with 4 KiB on ext4 it takes 0.33 ms, not 0.62 ms. Only this speed
-//! depends on the tail. Nothing may rely on it, and nothing outside of the appender sees it.
+//! Overwriting padding changes neither the file's length nor its blocks, so the sync does not wait for the
+//! file system journal. For 4 KiB on ext4, that takes 0.33 ms instead of 0.62 ms. This is purely an
+//! optimization: nothing may rely on the padding, and it is invisible outside the appender.
 //!
-//! A sync that has to store a new length anyway also stores a new tail. Its length is the total size of the
-//! last consecutive small syncs, up to a limit. A large sync writes no tail, so large amounts of data are
-//! written only once.
+//! A sync that has to extend the file anyway also writes new padding, whose length is the total size of the
+//! recent consecutive small syncs, up to a limit. A large sync writes no padding, so bulk data is written
+//! only once.
 //!
-//! While much is appended, the next blocks are allocated before records need them. That saves processor time,
-//! and nothing else depends on it. They are given back when the tail is cut off.
+//! During bulk appends, blocks are also preallocated ahead of the records, which only saves CPU time. They
+//! are released when the padding is truncated.
 //!
-//! See `docs/decisions/0338-small-commits-replace-zeros.md`.
+//! See `docs/decisions/0338-pre-written-zeros.md`.
 
 use crate::log::disk::DiskFile;
 use crate::log::format::position::LogPosition;
 use larder_core::Result;
 use std::io::IoSlice;
 
-/// A sync of more bytes is not small. Writing them twice would take as long as the journal.
+/// The maximum size of a small sync. Beyond this, writing the bytes twice (as zeros, then as records) costs
+/// as much as waiting for the file system journal.
 const SMALL_SYNC_BYTES: u64 = 64 << 10;
-/// The maximum length of a tail.
-const MAX_BYTES: u64 = 1 << 20;
-/// A tail has at most the maximum length of a segment divided by this. So on a small disk it takes little of
-/// the space that is kept free.
-const SHARE_OF_SEGMENT: u64 = 16;
-/// The length of the blocks that are allocated ahead. The next ones follow after 8 MiB, or up to 2 MiB more:
-/// chunks that are stored together.
-const ALLOCATED_BYTES: u64 = 10 << 20;
-/// Files take whole blocks, so the rest of the last one costs nothing.
+/// The maximum length of the padding.
+const MAX_PADDING_BYTES: u64 = 1 << 20;
+/// Padding is limited to the segment size divided by this, so that it uses little of a small disk's reserved
+/// space.
+const SEGMENT_DIVISOR: u64 = 16;
+/// The number of bytes to preallocate. This must last until the next preallocation, which happens after 8 MiB
+/// have been appended, plus up to 2 MiB if several chunks are stored at once.
+const PREALLOCATE_BYTES: u64 = 10 << 20;
+/// The file system block size. Files occupy whole blocks, so padding to the end of a block uses no extra
+/// space.
 const BLOCK_BYTES: u64 = 4 << 10;
-/// Written again and again. To fill a buffer as long as the tail would take a third of the time of the write.
+/// A block of zeros that is written repeatedly. Filling a buffer as long as the padding would take a third as
+/// long as the write itself.
 static ZEROS: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
 
-/// The tail of the current segment.
-pub(super) struct Tail {
-    /// Position after its last byte, or an earlier one than the end of the log if there is no tail.
+/// The padding of the current segment.
+pub(super) struct Padding {
+    /// The position after the padding. If there is no padding, this is before the end of the log.
     pub end: LogPosition,
-    /// The same for the blocks that were allocated ahead.
+    /// The position after the preallocated blocks. If there are none, this is before the end of the log.
     allocated_end: LogPosition,
     segment_bytes: u64,
     max_bytes: u64,
     /// End of the log at the last sync.
-    synced: LogPosition,
+    last_sync_end: LogPosition,
     /// The total size of the last consecutive small syncs, in bytes, at most `max_bytes`.
-    small_bytes: u64,
+    small_sync_bytes: u64,
 }
 
-impl Tail {
-    /// Creates the state of a log without a tail that ends at `log_end`.
+impl Padding {
+    /// Creates the state for an unpadded log that ends at `log_end`.
     pub(super) fn new(segment_bytes: u32, log_end: LogPosition) -> Self {
         let segment_bytes = u64::from(segment_bytes);
-        let max_bytes = MAX_BYTES.min(segment_bytes / SHARE_OF_SEGMENT);
+        let max_bytes = MAX_PADDING_BYTES.min(segment_bytes / SEGMENT_DIVISOR);
         let none = LogPosition::default();
-        Self { end: none, allocated_end: none, segment_bytes, max_bytes, synced: log_end, small_bytes: 0 }
+        Self {
+            end: none,
+            allocated_end: none,
+            segment_bytes,
+            max_bytes,
+            last_sync_end: log_end,
+            small_sync_bytes: 0,
+        }
     }
 
-    /// Prepares a sync of `file`, the current segment, in which the log ends at `log_end`: writes a new tail
-    /// if one is due. The caller holds the lock on the end of the log.
-    pub(super) fn renew(&mut self, file: &DiskFile, log_end: LogPosition) {
-        // If a segment was begun since the last sync, this is more than 1 GiB, which is not small either.
-        let stored = log_end.0.saturating_sub(self.synced.0);
-        self.synced = log_end;
-        let is_small = stored <= SMALL_SYNC_BYTES;
-        self.small_bytes = if is_small { self.max_bytes.min(self.small_bytes + stored) } else { 0 };
+    /// Writes new padding, if needed, before a sync of the current segment `file`. The log ends at `log_end`,
+    /// and the caller must hold the log lock.
+    pub(super) fn extend(&mut self, file: &DiskFile, log_end: LogPosition) {
+        // If a new segment was started since the last sync, this exceeds 1 GiB and so does not count as
+        // small.
+        let appended = log_end.0.saturating_sub(self.last_sync_end.0);
+        self.last_sync_end = log_end;
+        let is_small = appended <= SMALL_SYNC_BYTES;
+        self.small_sync_bytes =
+            if is_small { self.max_bytes.min(self.small_sync_bytes + appended) } else { 0 };
         let from = u64::from(log_end.offset());
-        let to = (from + self.small_bytes).next_multiple_of(BLOCK_BYTES).min(self.segment_bytes);
-        if self.small_bytes == 0 || log_end <= self.end || to <= from {
+        let to = (from + self.small_sync_bytes).next_multiple_of(BLOCK_BYTES).min(self.segment_bytes);
+        if self.small_sync_bytes == 0 || log_end <= self.end || to <= from {
             return;
         }
-        // Before the write, which may fail after a part.
+        // Set this first, because the write may fail partway.
         self.end = LogPosition(log_end.0 + (to - from));
         let len = (to - from) as usize;
         let mut zeros = vec![IoSlice::new(&ZEROS); len / ZEROS.len()];
         zeros.push(IoSlice::new(&ZEROS[..len % ZEROS.len()]));
         if let Err(error) = file.write_at(&mut zeros, from) {
             // The disk is full, for instance.
-            let cut = self.cut(file, log_end);
-            tracing::debug!(%error, ?cut, "log continues without a tail");
+            let truncated = self.truncate(file, log_end);
+            tracing::debug!(%error, ?truncated, "writing log padding failed; continuing without it");
         }
     }
 
-    /// Allocates the next blocks of `file`, the current segment, in which the log ends at `log_end`. The
-    /// caller holds the lock on the end of the log.
-    pub(super) fn allocate(&mut self, file: &DiskFile, log_end: LogPosition) {
+    /// Preallocates the next blocks of the current segment `file`. The log ends at `log_end`, and the caller
+    /// must hold the log lock.
+    pub(super) fn preallocate(&mut self, file: &DiskFile, log_end: LogPosition) {
         let from = u64::from(log_end.offset());
-        let len = ALLOCATED_BYTES.min(self.segment_bytes / SHARE_OF_SEGMENT);
-        // The segment may be almost full, and a store that is being closed needs none.
+        let len = PREALLOCATE_BYTES.min(self.segment_bytes / SEGMENT_DIVISOR);
+        // Skip preallocation if the segment is almost full, or if padding is disabled because the store is
+        // closing.
         let is_useful = self.max_bytes > 0 && from + len <= self.segment_bytes;
-        if is_useful && file.allocate(from, len) {
+        if is_useful && file.preallocate(from, len) {
             self.allocated_end = LogPosition(log_end.0 + len);
         }
     }
 
-    /// Cuts the tail off `file`, the current segment, in which the log ends at `log_end`. Also gives back the
-    /// blocks that were allocated ahead: ftruncate(2) does so even if the length stays the same.
-    pub(super) fn cut(&mut self, file: &DiskFile, log_end: LogPosition) -> Result<()> {
+    /// Truncates the current segment `file` to `log_end`, removing the padding. This also releases
+    /// preallocated blocks, which ftruncate(2) does even if the length is unchanged.
+    pub(super) fn truncate(&mut self, file: &DiskFile, log_end: LogPosition) -> Result<()> {
         if self.end.max(self.allocated_end) > log_end {
             file.truncate(log_end.offset().into())?;
         }
@@ -104,8 +117,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Prevents further tails.
-    pub(super) fn finish(&mut self) {
+    /// Disables further padding.
+    pub(super) fn disable(&mut self) {
         self.max_bytes = 0;
     }
 }

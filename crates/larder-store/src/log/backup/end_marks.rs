@@ -1,7 +1,7 @@
-//! Reads the bytes before a position of the log on the disk. They show whether that log is the one of a copy
-//! or of a tail. The store need not be open.
+//! Reads the bytes just before a position in the local log, to check that the log matches a backup or a WAL
+//! tail. The store does not need to be open.
 
-use crate::log::copied::state::EndMark;
+use crate::log::backup_format::manifest::EndMark;
 use crate::log::disk::Disk;
 use crate::log::format::position::LogPosition;
 use crate::log::segments;
@@ -10,14 +10,15 @@ use larder_core::{Result, existing};
 /// The number of bytes that an [`EndMark`] covers.
 const MARKED_BYTES: u32 = 4 << 10;
 
-/// Returns the mark of the log at `position`, or `None` if the disk lacks that segment.
-pub(super) fn mark(disk: &Disk, position: LogPosition) -> Result<Option<EndMark>> {
+/// Returns an end mark for `position`, which holds a hash of the log bytes just before that position. Returns
+/// `None` if that segment is not on disk.
+pub(super) fn end_mark(disk: &Disk, position: LogPosition) -> Result<Option<EndMark>> {
     let bytes = bytes_before(disk, position, position.offset().min(MARKED_BYTES))?;
     Ok(bytes.map(|bytes| EndMark { position, hash: *blake3::hash(&bytes).as_bytes() }))
 }
 
-/// Returns true if the log has `bytes`, at least one, before `end`.
-pub(super) fn has_before(disk: &Disk, end: LogPosition, bytes: &[u8]) -> Result<bool> {
+/// Returns true if `bytes` is non-empty and matches the log bytes that end at `end`.
+pub(super) fn ends_with(disk: &Disk, end: LogPosition, bytes: &[u8]) -> Result<bool> {
     Ok(!bytes.is_empty() && bytes_before(disk, end, bytes.len() as u32)?.is_some_and(|found| found == bytes))
 }
 

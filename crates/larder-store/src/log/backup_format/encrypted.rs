@@ -1,64 +1,64 @@
-//! Encrypts objects in frames, so that a part of one can be read and verified alone.
+//! Encrypts objects in frames, so that a byte range can be read and authenticated on its own.
 //!
-//! An object is a row of frames. Each has 64 KiB of plain bytes, the last one fewer, sealed by
-//! [`PieceCipher`]. The context of a frame is the name of the object, its plain length and the number of the
-//! frame. So the store can neither change, cut nor exchange objects unnoticed.
+//! An object is a sequence of frames, each encrypted with [`PartCipher`] and holding 64 KiB of plaintext
+//! (less for the last frame). Each frame is bound to the object's name, its plaintext length and the frame
+//! number, so the object store cannot modify, truncate or swap objects undetected.
 
-use super::engines::Objects;
-use larder_core::{Error, ErrorKind, PieceCipher, Result};
+use super::backends::ObjectStore;
+use larder_core::{Error, ErrorKind, PartCipher, Result};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 
 const FRAME_BYTES: usize = 64 << 10;
-const SEALED_FRAME_BYTES: usize = FRAME_BYTES + PieceCipher::ADDED_BYTES;
+const ENCRYPTED_FRAME_BYTES: usize = FRAME_BYTES + PartCipher::OVERHEAD_BYTES;
 
-/// The requests to the object store since the start.
+/// Counters of object store requests since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
-    /// Number of requests that store an object.
+pub struct TrafficStats {
+    /// The number of PUT requests.
     pub puts: u64,
-    /// Number of requests that read one.
+    /// The number of GET requests.
     pub gets: u64,
-    /// Number of requests that delete one.
+    /// The number of DELETE requests.
     pub deletes: u64,
-    /// Bytes of objects that were sent.
+    /// The number of bytes uploaded.
     pub sent_bytes: u64,
-    /// Bytes of objects that were received.
+    /// The number of bytes downloaded.
     pub received_bytes: u64,
     /// Number of requests that failed.
     pub failures: u64,
 }
 
 /// An object store whose objects are encrypted.
-pub(crate) struct SealedObjects {
-    objects: Arc<dyn Objects>,
-    cipher: PieceCipher,
+pub(crate) struct EncryptedObjects {
+    objects: Arc<dyn ObjectStore>,
+    cipher: PartCipher,
     random: fn(&mut [u8]),
-    traffic: Mutex<Traffic>,
+    traffic: Mutex<TrafficStats>,
 }
 
-impl SealedObjects {
-    pub(crate) fn new(objects: Arc<dyn Objects>, key: &[u8; 32], random: fn(&mut [u8])) -> Self {
-        let cipher = PieceCipher(blake3::derive_key("larder 2026 copy of the log", key));
+impl EncryptedObjects {
+    pub(crate) fn new(objects: Arc<dyn ObjectStore>, key: &[u8; 32], random: fn(&mut [u8])) -> Self {
+        let cipher = PartCipher(blake3::derive_key("larder 2026 copy of the log", key));
         Self { objects, cipher, random, traffic: Mutex::default() }
     }
 
-    pub(crate) fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> TrafficStats {
         *self.traffic.lock()
     }
 
-    /// Returns bytes that no other call returns.
-    pub(crate) fn random_bytes(&self) -> [u8; PieceCipher::SALT_BYTES] {
-        let mut bytes = [0; PieceCipher::SALT_BYTES];
+    /// Returns random bytes, enough of them that the value can be assumed to be unique.
+    pub(crate) fn random_bytes(&self) -> [u8; PartCipher::SALT_BYTES] {
+        let mut bytes = [0; PartCipher::SALT_BYTES];
         (self.random)(&mut bytes);
         bytes
     }
 
-    pub(crate) fn put(&self, name: &str, plain: &[u8]) -> Result<()> {
-        let sealed = self.seal(name, plain);
-        let len = sealed.len() as u64;
-        let put = self.objects.put(name, sealed.into());
+    pub(crate) fn put(&self, name: &str, plaintext: &[u8]) -> Result<()> {
+        let ciphertext = self.encrypt(name, plaintext);
+        let len = ciphertext.len() as u64;
+        let put = self.objects.put(name, ciphertext.into());
         let mut traffic = self.traffic.lock();
         traffic.puts += 1;
         traffic.sent_bytes += len;
@@ -74,92 +74,103 @@ impl SealedObjects {
         deleted
     }
 
-    /// Returns an object, or `None` if there is none.
+    /// Reads and decrypts an object. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// `Corrupt` if it is damaged or has another key, and errors of [`Objects`].
+    /// `Corrupt` if the object is damaged or was encrypted with another key; any error from [`ObjectStore`].
     pub(crate) fn find(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        self.receive(name, None, |sealed| self.open(name, sealed))
+        self.get_with_retry(name, None, |ciphertext| self.decrypt(name, ciphertext))
     }
 
     /// Returns an object that must exist.
     ///
     /// # Errors
-    /// `Corrupt` if it is missing or damaged, and errors of [`Objects`].
+    /// `Corrupt` if it is missing or damaged, and errors of [`ObjectStore`].
     pub(crate) fn get(&self, name: &str) -> Result<Vec<u8>> {
-        self.find(name)?.ok_or_else(|| missing(name))
+        self.find(name)?.ok_or_else(|| missing_error(name))
     }
 
-    /// Does the same as [`SealedObjects::get`] for a part, which is not empty, of an object of `len` bytes.
-    pub(crate) fn part(&self, name: &str, len: usize, part: Range<usize>) -> Result<Vec<u8>> {
-        let first = part.start / FRAME_BYTES;
+    /// Like [`EncryptedObjects::get`], but reads only the given non-empty range of an object with `len`
+    /// plaintext bytes.
+    pub(crate) fn get_range(&self, name: &str, len: usize, part: Range<usize>) -> Result<Vec<u8>> {
+        let first_frame = part.start / FRAME_BYTES;
         let frames = part.end.div_ceil(FRAME_BYTES);
-        let end = (frames * FRAME_BYTES).min(len) + frames * PieceCipher::ADDED_BYTES;
-        let range = (first * SEALED_FRAME_BYTES) as u64..end as u64;
-        let wanted = part.start - first * FRAME_BYTES..part.end - first * FRAME_BYTES;
-        let found = self.receive(name, Some(range), |sealed| {
-            let mut plain = self.open_frames(name, len, first, sealed)?;
-            plain.get(wanted.clone()).ok_or_else(|| damaged(name))?;
-            plain.truncate(wanted.end);
-            plain.drain(..wanted.start);
-            Ok(plain)
+        let end = (frames * FRAME_BYTES).min(len) + frames * PartCipher::OVERHEAD_BYTES;
+        let range = (first_frame * ENCRYPTED_FRAME_BYTES) as u64..end as u64;
+        let wanted = part.start - first_frame * FRAME_BYTES..part.end - first_frame * FRAME_BYTES;
+        let found = self.get_with_retry(name, Some(range), |ciphertext| {
+            let mut plaintext = self.decrypt_frames(name, len, first_frame, ciphertext)?;
+            plaintext.get(wanted.clone()).ok_or_else(|| damaged_error(name))?;
+            plaintext.truncate(wanted.end);
+            plaintext.drain(..wanted.start);
+            Ok(plaintext)
         });
-        found?.ok_or_else(|| missing(name))
+        found?.ok_or_else(|| missing_error(name))
     }
 
-    /// Returns the frames of `plain`.
-    pub(crate) fn seal(&self, name: &str, plain: &[u8]) -> Vec<u8> {
-        let frames = plain.len().div_ceil(FRAME_BYTES).max(1);
-        let mut sealed = Vec::with_capacity(plain.len() + frames * PieceCipher::ADDED_BYTES);
-        // The number of the frame takes the place of the first four bytes.
+    /// Encrypts `plaintext` into frames.
+    pub(crate) fn encrypt(&self, name: &str, plaintext: &[u8]) -> Vec<u8> {
+        let frames = plaintext.len().div_ceil(FRAME_BYTES).max(1);
+        let mut ciphertext = Vec::with_capacity(plaintext.len() + frames * PartCipher::OVERHEAD_BYTES);
+        // Each frame's salt is this random value with its first four bytes replaced by the frame number.
         let mut salt = self.random_bytes();
         for frame in 0..frames {
-            let start = sealed.len();
-            let body = &plain[frame * FRAME_BYTES..plain.len().min((frame + 1) * FRAME_BYTES)];
+            let start = ciphertext.len();
+            let body = &plaintext[frame * FRAME_BYTES..plaintext.len().min((frame + 1) * FRAME_BYTES)];
             salt[..4].copy_from_slice(&(frame as u32).to_le_bytes());
-            sealed.extend_from_slice(&salt);
-            sealed.extend_from_slice(body);
-            sealed.resize(start + body.len() + PieceCipher::ADDED_BYTES, 0);
-            self.cipher.seal(&context(name, plain.len(), frame), &mut sealed[start..]);
+            ciphertext.extend_from_slice(&salt);
+            ciphertext.extend_from_slice(body);
+            ciphertext.resize(start + body.len() + PartCipher::OVERHEAD_BYTES, 0);
+            self.cipher.encrypt(&context(name, plaintext.len(), frame), &mut ciphertext[start..]);
         }
-        sealed
+        ciphertext
     }
 
-    /// Returns the plain bytes for the result of [`SealedObjects::seal`].
+    /// Decrypts the output of [`EncryptedObjects::encrypt`].
     ///
     /// # Errors
-    /// `Corrupt` if `sealed` is anything else.
-    pub(crate) fn open(&self, name: &str, sealed: Vec<u8>) -> Result<Vec<u8>> {
-        let frames = sealed.len().div_ceil(SEALED_FRAME_BYTES).max(1);
-        let len = sealed.len().checked_sub(frames * PieceCipher::ADDED_BYTES).ok_or_else(|| damaged(name))?;
-        self.open_frames(name, len, 0, sealed)
+    /// `Corrupt` if `ciphertext` fails authentication.
+    pub(crate) fn decrypt(&self, name: &str, ciphertext: Vec<u8>) -> Result<Vec<u8>> {
+        let frames = ciphertext.len().div_ceil(ENCRYPTED_FRAME_BYTES).max(1);
+        let len = ciphertext
+            .len()
+            .checked_sub(frames * PartCipher::OVERHEAD_BYTES)
+            .ok_or_else(|| damaged_error(name))?;
+        self.decrypt_frames(name, len, 0, ciphertext)
     }
 
-    fn open_frames(&self, name: &str, len: usize, first: usize, mut sealed: Vec<u8>) -> Result<Vec<u8>> {
-        let mut plain = Vec::with_capacity(sealed.len());
-        for (frame, bytes) in (first..).zip(sealed.chunks_mut(SEALED_FRAME_BYTES)) {
-            let body = self.cipher.open(&context(name, len, frame), bytes);
-            plain.extend_from_slice(body.ok_or_else(|| damaged(name))?);
+    fn decrypt_frames(
+        &self,
+        name: &str,
+        len: usize,
+        first_frame: usize,
+        mut ciphertext: Vec<u8>,
+    ) -> Result<Vec<u8>> {
+        let mut plaintext = Vec::with_capacity(ciphertext.len());
+        for (frame, bytes) in (first_frame..).zip(ciphertext.chunks_mut(ENCRYPTED_FRAME_BYTES)) {
+            let body = self.cipher.decrypt(&context(name, len, frame), bytes);
+            plaintext.extend_from_slice(body.ok_or_else(|| damaged_error(name))?);
         }
-        Ok(plain)
+        Ok(plaintext)
     }
 
-    /// Reads and opens an object. A damaged answer is requested once more: the way may have damaged it.
-    fn receive(
+    /// Reads and decrypts an object. Retries once if the response is corrupt, because it may have been
+    /// damaged in transit.
+    fn get_with_retry(
         &self,
         name: &str,
         range: Option<Range<u64>>,
-        open: impl Fn(Vec<u8>) -> Result<Vec<u8>>,
+        decrypt: impl Fn(Vec<u8>) -> Result<Vec<u8>>,
     ) -> Result<Option<Vec<u8>>> {
         let attempt = || {
             let found = self.objects.get(name, range.clone());
             let mut traffic = self.traffic.lock();
             traffic.gets += 1;
             traffic.failures += u64::from(found.is_err());
-            let Some(sealed) = found? else { return Ok(None) };
-            traffic.received_bytes += sealed.len() as u64;
+            let Some(ciphertext) = found? else { return Ok(None) };
+            traffic.received_bytes += ciphertext.len() as u64;
             drop(traffic);
-            open(sealed.into()).map(Some)
+            decrypt(ciphertext.into()).map(Some)
         };
         attempt().or_else(|error| if error.kind() == ErrorKind::Corrupt { attempt() } else { Err(error) })
     }
@@ -169,10 +180,10 @@ fn context(name: &str, len: usize, frame: usize) -> String {
     format!("{name} {len} {frame}")
 }
 
-fn missing(name: &str) -> Error {
-    Error::corrupt(format!("object {name} of the copy is missing")).advise("run `larder copy verify`")
+fn missing_error(name: &str) -> Error {
+    Error::corrupt(format!("backup object {name} is missing")).with_hint("run `larder backup verify`")
 }
 
-pub(super) fn damaged(name: &str) -> Error {
-    Error::corrupt(format!("object {name} of the copy is damaged")).advise("run `larder copy verify`")
+pub(super) fn damaged_error(name: &str) -> Error {
+    Error::corrupt(format!("backup object {name} is damaged")).with_hint("run `larder backup verify`")
 }

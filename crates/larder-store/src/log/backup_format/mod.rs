@@ -1,26 +1,26 @@
-//! The objects that contain a copy of the log: their formats, their owners, and how bytes of the log are read
-//! from them. [`super::copy`] decides what is sent, evicted and deleted.
+//! The objects that make up a backup of the log: their formats, their ownership, and how log bytes are read
+//! back from them. [`super::backup`] decides what is uploaded, offloaded and deleted.
 //!
-//! The byte at a position of the log never changes. So writing bytes of the copy into a segment does no harm,
-//! whatever is there and whenever it happens.
+//! The byte at a given log position never changes, so writing bytes from the backup into a segment is always
+//! safe, regardless of timing or what is already there.
 
-mod engines;
+mod backends;
+mod encrypted;
 pub(crate) mod local;
-pub(crate) mod owners;
-mod sealed;
-pub(crate) mod state;
+pub(crate) mod manifest;
+pub(crate) mod primaries;
 
-pub use engines::{Objects, StoredRow, TailRow, TailStore};
-pub(crate) use sealed::SealedObjects;
-pub use sealed::Traffic;
+pub use backends::{ObjectStore, PendingRow, TailRow, TailStore};
+pub(crate) use encrypted::EncryptedObjects;
+pub use encrypted::TrafficStats;
 
 use super::disk::{Disk, DiskFile};
 use super::format::position::LogPosition;
 use super::format::record::HEADER_BYTES;
 use larder_core::{Error, ErrorKind, Result, Stop, stop};
 use local::LocalState;
+use manifest::SegmentMetadata;
 use parking_lot::{Mutex, RwLock};
-use state::Head;
 use std::collections::HashMap;
 use std::io::IoSlice;
 use std::ops::Range;
@@ -28,54 +28,56 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// The most requests that one task has under way. Each may hold a piece in memory twice.
-const REQUESTS_MAX: usize = 4;
-/// The interval at which a task passes its cancellation on to its requests.
-const CANCEL_CHECK: Duration = Duration::from_millis(50);
-/// Fetched bytes are written back only if this much stays free, or an eighth of a small disk. That is at
-/// least what [`super::reserve`] keeps free.
-const FREE_MIN_BYTES: u64 = 256 << 20;
+/// The maximum number of concurrent requests per task. Each may hold two copies of a segment part in memory.
+const MAX_CONCURRENT_REQUESTS: usize = 4;
+/// How often a task checks for cancellation and propagates it to its requests.
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Fetched bytes are written back to disk only if this much space (or an eighth of a small disk) remains
+/// free. This is at least as much as [`super::reserve`] keeps free.
+const MIN_FREE_BYTES: u64 = 256 << 20;
 
-/// The copy of a log, as far as its data directory knows it.
-pub(crate) struct CopiedLog {
-    pub objects: SealedObjects,
+/// A data directory's view of its backup.
+pub(crate) struct RemoteLog {
+    pub objects: EncryptedObjects,
     pub disk: Disk,
     local: RwLock<Arc<LocalState>>,
     /// Held while the local state is changed.
-    saving: Mutex<()>,
-    /// Held while a head is fetched, so that the readers of a segment fetch it once.
-    filling: Mutex<()>,
-    /// Segments before this one may be deleted. It is 0 until the object store has confirmed the state.
+    save_lock: Mutex<()>,
+    /// Held while segment metadata is fetched, so that concurrent readers fetch it only once.
+    meta_fetch_lock: Mutex<()>,
+    /// Segments before this one may be deleted. Stays 0 until the backup manifest has been confirmed with the
+    /// object store.
     pub removable_before: AtomicU32,
-    pub uses: Mutex<SegmentUses>,
-    /// Number of records that were fetched because they were evicted.
-    pub fetched: AtomicU64,
-    /// Number of records that were fetched because they were damaged.
-    pub repaired: AtomicU64,
+    pub usage: Mutex<SegmentUsage>,
+    /// The number of records fetched because they were offloaded.
+    pub fetched_records: AtomicU64,
+    /// The number of records fetched because they were damaged.
+    pub repaired_records: AtomicU64,
 }
 
-/// What eviction knows of the segments. It starts empty: the disk shows what is evicted.
+/// Per-segment bookkeeping for offloading. It is not persisted, because the holes on disk show what is
+/// offloaded.
 #[derive(Default)]
-pub(crate) struct SegmentUses {
+pub(crate) struct SegmentUsage {
     clock: u64,
-    /// Greater for segments that were used later.
-    pub last: HashMap<u32, u64>,
-    /// What each segment occupies whose long payloads are evicted, in bytes.
-    pub evicted: HashMap<u32, u64>,
+    /// The logical time of each segment's last use.
+    pub last_used: HashMap<u32, u64>,
+    /// The remaining disk usage, in bytes, of each segment whose large payloads are offloaded.
+    pub offloaded: HashMap<u32, u64>,
 }
 
-impl CopiedLog {
-    pub(crate) fn new(objects: SealedObjects, disk: Disk, local: LocalState) -> Self {
+impl RemoteLog {
+    pub(crate) fn new(objects: EncryptedObjects, disk: Disk, local: LocalState) -> Self {
         Self {
             objects,
             disk,
             local: RwLock::new(Arc::new(local)),
-            saving: Mutex::default(),
-            filling: Mutex::default(),
+            save_lock: Mutex::default(),
+            meta_fetch_lock: Mutex::default(),
             removable_before: AtomicU32::new(0),
-            uses: Mutex::default(),
-            fetched: AtomicU64::new(0),
-            repaired: AtomicU64::new(0),
+            usage: Mutex::default(),
+            fetched_records: AtomicU64::new(0),
+            repaired_records: AtomicU64::new(0),
         }
     }
 
@@ -83,9 +85,9 @@ impl CopiedLog {
         self.local.read().clone()
     }
 
-    /// Changes the local state. Others see the change once it is durable.
+    /// Updates the local state. The change becomes visible once it is durable.
     pub(crate) fn update(&self, change: impl FnOnce(&mut LocalState)) -> Result<()> {
-        let _saving = self.saving.lock();
+        let _saving = self.save_lock.lock();
         let mut next = LocalState::clone(&self.local());
         change(&mut next);
         next.save(&self.disk)?;
@@ -93,7 +95,7 @@ impl CopiedLog {
         Ok(())
     }
 
-    /// Records that only the copy may have some bytes, before that is so.
+    /// Records that some bytes may exist only in the backup. Must be called before the first hole is made.
     pub(crate) fn allow_holes(&self) -> Result<()> {
         if self.local().has_holes { Ok(()) } else { self.update(|local| local.has_holes = true) }
     }
@@ -101,36 +103,41 @@ impl CopiedLog {
     /// Returns the length of segment `number` if it is finished.
     pub(crate) fn finished_len(&self, number: u32) -> Option<u32> {
         self.local()
-            .state
+            .manifest
             .segments
             .get(&number)
             .filter(|segment| segment.is_finished)
             .map(|found| found.len())
     }
 
-    /// Notes that segment `number` is in use.
+    /// Marks segment `number` as recently used.
     pub(crate) fn touch(&self, number: u32) {
-        let mut uses = self.uses.lock();
-        uses.clock += 1;
-        let now = uses.clock;
-        uses.last.insert(number, now);
+        let mut usage = self.usage.lock();
+        usage.clock += 1;
+        let now = usage.clock;
+        usage.last_used.insert(number, now);
     }
 
-    /// Returns `len` bytes of the log at `start`, or `None` if the pieces do not have all of them.
+    /// Reads `len` log bytes at `start` from the backup. Returns `None` if the segment parts do not cover the
+    /// whole range.
     ///
     /// # Errors
-    /// `Corrupt` if an object is missing or damaged, and errors of [`Objects`].
+    /// `Corrupt` if an object is missing or damaged; any error from [`ObjectStore`].
     pub(crate) fn read(&self, start: LogPosition, len: u32) -> Result<Option<Vec<u8>>> {
         let local = self.local();
         let wanted = start.offset()..start.offset().saturating_add(len);
-        let segment = local.state.segments.get(&start.segment());
+        let segment = local.manifest.segments.get(&start.segment());
         let Some(segment) = segment.filter(|segment| wanted.end <= segment.len()) else { return Ok(None) };
         let mut bytes = Vec::new();
-        for (name, piece) in segment.named_pieces(start.segment()) {
-            let part = wanted.start.max(piece.start)..wanted.end.min(piece.end);
+        for (name, part_range) in segment.named_parts(start.segment()) {
+            let part = wanted.start.max(part_range.start)..wanted.end.min(part_range.end);
             if !part.is_empty() {
-                let within = (part.start - piece.start) as usize..(part.end - piece.start) as usize;
-                let part = self.objects.part(&name, piece.len(), within).map_err(for_reader)?;
+                let range_in_part =
+                    (part.start - part_range.start) as usize..(part.end - part_range.start) as usize;
+                let part = self
+                    .objects
+                    .get_range(&name, part_range.len(), range_in_part)
+                    .map_err(to_client_error)?;
                 if bytes.is_empty() { bytes = part } else { bytes.extend_from_slice(&part) }
             }
         }
@@ -138,55 +145,58 @@ impl CopiedLog {
     }
 
     /// Returns true if `len` fetched bytes may be written back.
-    pub(crate) fn has_room(&self, len: u64) -> bool {
-        self.disk.free_bytes().is_ok_and(|(free, size)| free >= len + FREE_MIN_BYTES.min(size / 8))
+    pub(crate) fn has_space(&self, len: u64) -> bool {
+        self.disk.free_bytes().is_ok_and(|(free, size)| free >= len + MIN_FREE_BYTES.min(size / 8))
     }
 
-    /// Writes bytes of the copy to their place in `file`. This needs no sync: after a power cut, they are
-    /// fetched again.
+    /// Writes bytes from the backup to their offset in `file`. No sync is needed, because they can be fetched
+    /// again after a power loss.
     pub(crate) fn write_back(&self, file: &DiskFile, at: LogPosition, bytes: &[u8]) -> Result<()> {
         self.touch(at.segment());
         let written = file.write_at(&mut [IoSlice::new(bytes)], at.offset().into());
-        self.uses.lock().evicted.remove(&at.segment());
+        self.usage.lock().offloaded.remove(&at.segment());
         written
     }
 
-    /// Returns true if `file` is a finished segment without its head. It begins with zeros then.
-    pub(crate) fn lacks_head(&self, number: u32, file: &DiskFile) -> bool {
+    /// Returns true if `file` is a finished segment whose metadata is not on disk, which shows as a zeroed
+    /// header.
+    pub(crate) fn is_meta_missing(&self, number: u32, file: &DiskFile) -> bool {
         self.finished_len(number).is_some()
             && file.read_at(0, HEADER_BYTES).is_ok_and(|bytes| bytes == [0; HEADER_BYTES])
     }
 
-    /// Fetches the head of segment `number` if `file` lacks it.
-    pub(crate) fn fetch_head(&self, number: u32, file: &DiskFile) -> Result<()> {
-        if !self.lacks_head(number, file) {
+    /// Fetches the metadata of segment `number` if `file` lacks it.
+    pub(crate) fn fetch_meta(&self, number: u32, file: &DiskFile) -> Result<()> {
+        if !self.is_meta_missing(number, file) {
             return Ok(());
         }
-        let _filling = self.filling.lock();
-        if self.lacks_head(number, file) {
-            self.write_head(number, file).map(drop).map_err(for_reader)
+        let _filling = self.meta_fetch_lock.lock();
+        if self.is_meta_missing(number, file) {
+            self.write_meta(number, file).map(drop).map_err(to_client_error)
         } else {
             Ok(())
         }
     }
 
-    /// Writes the head of segment `number` into `file`. Returns false if the copy has nothing of the segment.
-    pub(crate) fn write_head(&self, number: u32, file: &DiskFile) -> Result<bool> {
+    /// Writes the metadata of segment `number` into `file`. Returns false if the segment is not in the
+    /// backup.
+    pub(crate) fn write_meta(&self, number: u32, file: &DiskFile) -> Result<bool> {
         let local = self.local();
-        let Some(segment) = local.state.segments.get(&number) else { return Ok(false) };
-        // The header of the segment shows that the rest is there, so it comes last.
+        let Some(segment) = local.manifest.segments.get(&number) else { return Ok(false) };
+        // Write the segment header last, because its presence signals that the rest of the metadata is on
+        // disk.
         let header = Mutex::new(Vec::new());
         let write = |offset: u32, bytes: &[u8]| {
             let skip = if offset == 0 { HEADER_BYTES.min(bytes.len()) } else { 0 };
             header.lock().extend_from_slice(&bytes[..skip]);
             self.write_back(file, LogPosition::new(number, offset + skip as u32), &bytes[skip..])
         };
-        match segment.head.map(|(generation, _)| self.head(generation, number)) {
-            Some(Ok(head)) => head.iter().try_for_each(|(offset, bytes)| write(*offset, bytes))?,
+        match segment.meta.map(|(epoch, _)| self.download_meta(epoch, number)) {
+            Some(Ok(meta)) => meta.iter().try_for_each(|(offset, bytes)| write(*offset, bytes))?,
             Some(Err(error)) if error.kind() != ErrorKind::Corrupt => return Err(error),
             _ => {
-                let pieces: Vec<_> = segment.named_pieces(number).collect();
-                in_parallel(&pieces, |(name, range)| write(range.start, &self.objects.get(name)?))?;
+                let parts: Vec<_> = segment.named_parts(number).collect();
+                in_parallel(&parts, |(name, range)| write(range.start, &self.objects.get(name)?))?;
             }
         }
         file.sync()?;
@@ -194,35 +204,36 @@ impl CopiedLog {
         Ok(true)
     }
 
-    fn head(&self, generation: u32, number: u32) -> Result<Head> {
-        let name = state::head_name(generation, number);
-        state::decode(&name, &self.objects.get(&name)?)
+    fn download_meta(&self, epoch: u32, number: u32) -> Result<SegmentMetadata> {
+        let name = manifest::meta_name(epoch, number);
+        manifest::decode(&name, &self.objects.get(&name)?)
     }
 
-    /// Counts a record that was fetched, and reports it if it was damaged.
-    pub(crate) fn count_fetched(&self, at: LogPosition, was_evicted: bool) {
-        if was_evicted {
-            self.fetched.fetch_add(1, Ordering::Relaxed);
+    /// Counts a fetched record, and logs a warning if the local record was damaged.
+    pub(crate) fn count_fetched(&self, at: LogPosition, was_offloaded: bool) {
+        if was_offloaded {
+            self.fetched_records.fetch_add(1, Ordering::Relaxed);
         } else {
-            self.repaired.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(%at, "damaged record read from the copy");
+            self.repaired_records.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(%at, "damaged record read from the backup");
         }
     }
 }
 
-/// Returns the error for a reader of evicted bytes. Clients must neither learn where the copy is, nor take a
-/// refusal of the server's credentials for one of their own. The log of the server has the cause.
-fn for_reader(error: Error) -> Error {
+/// Converts an error for a client that is reading offloaded bytes. Clients must not learn where the backup
+/// is, or mistake a rejection of the server's credentials for a rejection of their own. The cause appears in
+/// the server log.
+fn to_client_error(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Unavailable | ErrorKind::Denied => {
-            Error::unavailable("the content cannot be fetched from the copy now").with_source(error)
+            Error::unavailable("the content cannot be fetched from the backup right now").with_source(error)
         }
         _ => error,
     }
 }
 
-/// Calls `request` for each item, several at a time, and returns the results in order. Begins no more after
-/// an error, or after the work of this thread was cancelled.
+/// Calls `request` for each item concurrently and returns the results in order. Starts no new requests after
+/// an error or after this thread's work is canceled.
 pub(crate) fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     request: impl Fn(&T) -> Result<R> + Sync,
@@ -244,18 +255,18 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(
     };
     let mut results = Vec::new();
     std::thread::scope(|scope| {
-        let (done, arrivals) = mpsc::channel();
-        for _ in 0..REQUESTS_MAX.min(items.len()) {
-            let own = done.clone();
+        let (done, receiver) = mpsc::channel();
+        for _ in 0..MAX_CONCURRENT_REQUESTS.min(items.len()) {
+            let worker_done = done.clone();
             let cancel = &cancel;
-            let thread = std::thread::Builder::new().name("larder-copy".into());
-            if thread.spawn_scoped(scope, move || cancel.during(|| work(own))).is_err() {
+            let thread = std::thread::Builder::new().name("larder-backup".into());
+            if thread.spawn_scoped(scope, move || cancel.scope(|| work(worker_done))).is_err() {
                 work(done.clone());
             }
         }
         drop(done);
         loop {
-            match arrivals.recv_timeout(CANCEL_CHECK) {
+            match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
                 Ok(result) => results.push(result),
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => return,
@@ -275,7 +286,7 @@ pub(crate) fn split(range: Range<u32>, max_bytes: u32) -> impl Iterator<Item = R
     range.step_by(max_bytes as usize).map(move |start| start..end.min(start.saturating_add(max_bytes)))
 }
 
-/// Returns the name for which the body of the row that stops at `stop` is sealed.
-pub(crate) fn row_name(stop: u64) -> String {
-    format!("tail/{stop:016x}")
+/// Returns the name used as the encryption context for the WAL tail row that ends at `end`.
+pub(crate) fn row_name(end: u64) -> String {
+    format!("tail/{end:016x}")
 }

@@ -1,5 +1,5 @@
-//! File access to a data directory. Everything that must survive a power cut is written through this module,
-//! so that a test can record it on a [`IoTrace`] and simulate a power cut at any point.
+//! File access within a data directory. Everything that must survive a power loss is written through this
+//! module, so that tests can record it in an [`IoTrace`] and simulate a power loss at any point.
 
 mod file;
 
@@ -29,8 +29,8 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<(u64, u64)> {
     Ok((stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))
 }
 
-/// Converts the error of a data directory that is missing. Callers would take `NotFound` for the answer that
-/// a file of a user does not exist.
+/// Converts the error for a missing data directory to `Unavailable`. Callers would take `NotFound` to mean
+/// that a user's file does not exist.
 fn unavailable_if_missing(error: Error) -> Error {
     match error.kind() {
         ErrorKind::NotFound => Error::unavailable("the data directory is missing").with_source(error),
@@ -39,7 +39,7 @@ fn unavailable_if_missing(error: Error) -> Error {
 }
 
 impl Disk {
-    /// Creates the accessor of the data directory `root`.
+    /// Creates a handle for the data directory `root`.
     pub fn new(root: PathBuf, trace: Option<Arc<IoTrace>>) -> Self {
         Self { root, trace }
     }
@@ -54,23 +54,24 @@ impl Disk {
         &self.root
     }
 
-    /// Creates the data directory, and those above it, where they do not exist. Only this user can enter new
-    /// ones. Their names survive a power cut.
-    pub fn make_root(&self) -> Result<()> {
+    /// Durably creates the data directory and any missing parents. New directories are accessible only to the
+    /// current user.
+    pub fn create_root(&self) -> Result<()> {
         let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
         let missing = self.root.ancestors().take_while(is_missing).count();
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.root);
-        made.map_err(|e| self.failed("create", "", e))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.root);
+        created.map_err(|e| self.io_error("create", "", e))?;
         (1..=missing).try_for_each(|levels| match self.sync_folder(&"../".repeat(levels)) {
-            // This user may create folders there, but not list them.
+            // The user may be allowed to create directories there, but not to read the parent.
             Err(error) if error.kind() == ErrorKind::Denied => Ok(()),
             synced => synced,
         })
     }
 
-    /// Creates the folder `name` if it does not exist. [`Disk::replace`] makes its name durable.
-    pub(crate) fn make_folder(&self, name: &str) -> Result<()> {
-        std::fs::create_dir_all(self.path(name)).map_err(|e| self.failed("create", name, e))
+    /// Creates the folder `name` if it does not exist. The new folder becomes durable with the next
+    /// [`Disk::replace`], which syncs the data directory.
+    pub(crate) fn create_folder(&self, name: &str) -> Result<()> {
+        std::fs::create_dir_all(self.path(name)).map_err(|e| self.io_error("create", name, e))
     }
 
     /// Creates the empty file `name`, or empties an existing one.
@@ -81,10 +82,10 @@ impl Disk {
         self.create_with(name, OFlags::TRUNC).map_err(unavailable_if_missing)
     }
 
-    fn create_with(&self, name: &str, how: OFlags) -> Result<DiskFile> {
-        self.check(IoOperation::Create).map_err(|e| self.failed("create", name, e))?;
-        let flags = OFlags::RDWR | OFlags::CREATE | how;
-        let file = self.open_with(name, flags).map_err(|e| self.failed("create", name, e))?;
+    fn create_with(&self, name: &str, extra_flags: OFlags) -> Result<DiskFile> {
+        self.check_injected_fault(IoOperation::Create).map_err(|e| self.io_error("create", name, e))?;
+        let flags = OFlags::RDWR | OFlags::CREATE | extra_flags;
+        let file = self.open_with(name, flags).map_err(|e| self.io_error("create", name, e))?;
         self.record(|| IoEvent::Create(name.to_owned()));
         Ok(file)
     }
@@ -94,7 +95,7 @@ impl Disk {
     /// # Errors
     /// `NotFound` and other errors of open(2).
     pub(crate) fn open(&self, name: &str) -> Result<DiskFile> {
-        self.open_with(name, OFlags::RDWR).map_err(|e| self.failed("open", name, e))
+        self.open_with(name, OFlags::RDWR).map_err(|e| self.io_error("open", name, e))
     }
 
     /// Returns the content of the file `name`, or `None` if it does not exist.
@@ -102,14 +103,14 @@ impl Disk {
         match std::fs::read(self.path(name)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(self.failed("read", name, e)),
+            Err(e) => Err(self.io_error("read", name, e)),
         }
     }
 
-    /// Returns the superblock, if there is an intact one that this program knows.
+    /// Returns the superblock, if it exists, is intact and has a supported format.
     pub(crate) fn superblock(&self) -> Result<Option<Superblock>> {
-        Ok(match self.read(superblock::NAME)?.map(|bytes| Superblock::decode(&bytes)) {
-            Some(DecodedSuperblock::Whole(found)) => Some(found),
+        Ok(match self.read(superblock::FILE_NAME)?.map(|bytes| Superblock::decode(&bytes)) {
+            Some(DecodedSuperblock::Valid(found)) => Some(found),
             _ => None,
         })
     }
@@ -120,19 +121,20 @@ impl Disk {
     /// # Errors
     /// `NoSpace` and other errors of the disk. After an error the old file remains.
     pub fn replace(&self, name: &str, bytes: &[u8]) -> Result<()> {
-        let fresh = format!("{name}.new");
-        // An existing file could be a hard link or a symlink to another file.
-        self.remove(&fresh)?;
-        let file = self.create_with(&fresh, OFlags::EXCL)?;
+        let temp_name = format!("{name}.new");
+        // Remove any leftover temporary file instead of overwriting it, because it could be a hard link or a
+        // symlink to another file.
+        self.remove(&temp_name)?;
+        let file = self.create_with(&temp_name, OFlags::EXCL)?;
         file.write_at(&mut [IoSlice::new(bytes)], 0)?;
         file.sync()?;
-        self.rename(&fresh, name)?;
+        self.rename(&temp_name, name)?;
         self.sync_folder("")
     }
 
     /// Renames `from` to `to`.
     pub(crate) fn rename(&self, from: &str, to: &str) -> Result<()> {
-        std::fs::rename(self.path(from), self.path(to)).map_err(|e| self.failed("rename", from, e))?;
+        std::fs::rename(self.path(from), self.path(to)).map_err(|e| self.io_error("rename", from, e))?;
         self.record(|| IoEvent::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
@@ -142,7 +144,7 @@ impl Disk {
         match std::fs::remove_file(self.path(name)) {
             Ok(()) => self.record(|| IoEvent::Remove(name.to_owned())),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            Err(e) => return Err(self.failed("remove", name, e)),
+            Err(e) => return Err(self.io_error("remove", name, e)),
         }
         Ok(())
     }
@@ -150,13 +152,13 @@ impl Disk {
     /// Makes the entries of the folder `name` durable.
     ///
     /// # Errors
-    /// Returns errors of fsync(2); `Unavailable` if the folder is missing.
+    /// `Unavailable` if the folder is missing; any error from fsync(2).
     pub(crate) fn sync_folder(&self, name: &str) -> Result<()> {
         let sync = || {
-            self.check(IoOperation::Sync)?;
+            self.check_injected_fault(IoOperation::Sync)?;
             File::open(self.path(name))?.sync_all()
         };
-        sync().map_err(|e| unavailable_if_missing(self.failed("sync", name, e)))?;
+        sync().map_err(|e| unavailable_if_missing(self.io_error("sync", name, e)))?;
         self.record(|| IoEvent::SyncFolder(name.to_owned()));
         Ok(())
     }
@@ -166,7 +168,7 @@ impl Disk {
     /// # Errors
     /// Same as [`Disk::lock`].
     pub(crate) fn lock_root(&self) -> Result<DataDirLock> {
-        self.make_root()?;
+        self.create_root()?;
         self.lock("lock", &std::process::id().to_string())
     }
 
@@ -176,15 +178,16 @@ impl Disk {
     /// `Conflict` if another process has the lock (the message has that process's `holder`), and errors of
     /// the disk.
     pub(crate) fn lock(&self, name: &str, holder: &str) -> Result<DataDirLock> {
-        let file =
-            self.open_with(name, OFlags::RDWR | OFlags::CREATE).map_err(|e| self.failed("open", name, e))?;
+        let file = self
+            .open_with(name, OFlags::RDWR | OFlags::CREATE)
+            .map_err(|e| self.io_error("open", name, e))?;
         match fs::flock(&file.file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => {
                 let other = std::fs::read_to_string(self.path(name)).unwrap_or_default();
                 return Err(Error::conflict(format!("in use by process {}", other.trim())));
             }
-            Err(e) => return Err(self.failed("lock", name, e.into())),
+            Err(e) => return Err(self.io_error("lock", name, e.into())),
         }
         let write = || {
             file.file.set_len(0)?;
@@ -200,9 +203,9 @@ impl Disk {
     /// Returns the free bytes that this process may use, and the size of the file system in bytes.
     ///
     /// # Errors
-    /// Returns errors of statvfs(2); `Unavailable` if the data directory is missing.
+    /// `Unavailable` if the data directory is missing; any error from statvfs(2).
     pub(crate) fn free_bytes(&self) -> Result<(u64, u64)> {
-        let free = free_bytes(&self.root).map_err(|e| self.failed("measure the free space of", "", e));
+        let free = free_bytes(&self.root).map_err(|e| self.io_error("measure the free space of", "", e));
         free.map_err(unavailable_if_missing)
     }
 
@@ -214,9 +217,9 @@ impl Disk {
     }
 
     /// Creates an error without the path of the data directory, because errors are also sent to clients.
-    fn failed(&self, what: &str, name: &str, e: io::Error) -> Error {
+    fn io_error(&self, action: &str, name: &str, e: io::Error) -> Error {
         let name = if name.is_empty() { "the data directory" } else { name };
-        Error::io(format!("{what} {name}"), e)
+        Error::io(format!("{action} {name}"), e)
     }
 
     fn record(&self, event: impl FnOnce() -> IoEvent) {
@@ -225,7 +228,7 @@ impl Disk {
         }
     }
 
-    fn check(&self, action: IoOperation) -> io::Result<()> {
+    fn check_injected_fault(&self, action: IoOperation) -> io::Result<()> {
         self.trace.as_ref().map_or(Ok(()), |trace| trace.check(action))
     }
 }
@@ -236,8 +239,7 @@ pub(crate) struct DataDirLock(File);
 
 impl Drop for DataDirLock {
     fn drop(&mut self) {
-        // Closing the file is not enough: a child process that is being started has the descriptor until its
-        // exec(2).
+        // Closing the file is not enough, because a forked child holds the descriptor until it calls exec(2).
         if let Err(error) = fs::flock(&self.0, FlockOperation::Unlock) {
             tracing::warn!(%error, "cannot unlock the data directory");
         }

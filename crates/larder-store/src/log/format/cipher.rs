@@ -18,70 +18,71 @@ use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305};
 use larder_core::{Error, Result};
 
 /// The number of bytes that encryption adds to a payload.
-pub(crate) const SEAL_BYTES: usize = NONCE_BYTES + TAG_BYTES;
+pub(crate) const CIPHER_OVERHEAD_BYTES: usize = NONCE_BYTES + TAG_BYTES;
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
 /// Encrypts and decrypts payloads and index values.
-pub(crate) struct Seal {
+pub(crate) struct LogCipher {
     cipher: XChaCha20Poly1305,
     nonce_key: [u8; 32],
-    /// Identifies the key, so that a wrong key is not reported as damage.
-    check: [u8; 8],
+    /// Identifies the key, so that a wrong key can be told apart from damaged data.
+    key_check: [u8; 8],
 }
 
-impl Seal {
+impl LogCipher {
     /// Derives the encryption key, the nonce key and the key check from the user's `key`.
     pub(crate) fn new(key: &[u8; 32]) -> Self {
-        let derive = |what: &str| blake3::derive_key(what, key);
-        let check = derive("larder 2026 store key check");
+        let derive = |context: &str| blake3::derive_key(context, key);
+        let key_check = derive("larder 2026 store key check");
         Self {
             cipher: XChaCha20Poly1305::new(&derive("larder 2026 store encryption").into()),
             nonce_key: derive("larder 2026 store nonces"),
-            check: check[..8].try_into().expect("8 of 32 bytes"),
+            key_check: key_check[..8].try_into().expect("8 of 32 bytes"),
         }
     }
 
     /// Returns a value that identifies the key without revealing it.
-    pub(crate) fn check(&self) -> [u8; 8] {
-        self.check
+    pub(crate) fn key_check(&self) -> [u8; 8] {
+        self.key_check
     }
 
-    /// Encrypts `plain`.
-    pub(crate) fn seal(&self, plain: &[u8]) -> Vec<u8> {
-        let hash = blake3::keyed_hash(&self.nonce_key, plain);
+    /// Encrypts `plaintext`.
+    pub(crate) fn encrypt(&self, plaintext: &[u8]) -> Vec<u8> {
+        let hash = blake3::keyed_hash(&self.nonce_key, plaintext);
         let nonce: &[u8; NONCE_BYTES] = hash.as_bytes().first_chunk().expect("24 of 32 bytes");
-        let mut sealed = Vec::with_capacity(plain.len() + SEAL_BYTES);
-        sealed.extend_from_slice(nonce);
-        sealed.extend_from_slice(plain);
-        let body = &mut sealed[NONCE_BYTES..];
+        let mut ciphertext = Vec::with_capacity(plaintext.len() + CIPHER_OVERHEAD_BYTES);
+        ciphertext.extend_from_slice(nonce);
+        ciphertext.extend_from_slice(plaintext);
+        let body = &mut ciphertext[NONCE_BYTES..];
         let tag = self.cipher.encrypt_inout_detached(nonce.into(), b"", body.into());
-        sealed.extend_from_slice(&tag.expect("payloads are far below 256 GiB"));
-        sealed
+        ciphertext.extend_from_slice(&tag.expect("payloads are far smaller than 256 GiB"));
+        ciphertext
     }
 
-    /// Decrypts `sealed` in place.
+    /// Decrypts `ciphertext` in place.
     ///
     /// # Errors
-    /// `Corrupt` if `sealed` was not produced by [`Seal::seal`] with the same key, or was changed since.
-    pub(crate) fn open(&self, mut sealed: Vec<u8>) -> Result<Vec<u8>> {
-        let corrupt = || unreadable("cannot decrypt record");
-        let (nonce, rest) = sealed.split_first_chunk_mut::<NONCE_BYTES>().ok_or_else(corrupt)?;
+    /// `Corrupt` if `ciphertext` was not produced by [`LogCipher::encrypt`] with the same key, or was changed
+    /// since.
+    pub(crate) fn decrypt(&self, mut ciphertext: Vec<u8>) -> Result<Vec<u8>> {
+        let corrupt = || decrypt_error("cannot decrypt record");
+        let (nonce, rest) = ciphertext.split_first_chunk_mut::<NONCE_BYTES>().ok_or_else(corrupt)?;
         let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>().ok_or_else(corrupt)?;
-        let opened = self.cipher.decrypt_inout_detached((&*nonce).into(), b"", body.into(), (&*tag).into());
-        opened.map_err(|_| corrupt())?;
-        sealed.truncate(sealed.len() - TAG_BYTES);
-        sealed.drain(..NONCE_BYTES);
-        Ok(sealed)
+        let result = self.cipher.decrypt_inout_detached((&*nonce).into(), b"", body.into(), (&*tag).into());
+        result.map_err(|_| corrupt())?;
+        ciphertext.truncate(ciphertext.len() - TAG_BYTES);
+        ciphertext.drain(..NONCE_BYTES);
+        Ok(ciphertext)
     }
 }
 
-/// Returns the error for a record that cannot be decrypted. If the superblock is lost, the key check is, too,
-/// and a wrong key looks like damage.
-pub(crate) fn unreadable(what: &str) -> Error {
-    let advice = "give the encryption key with which the drive was created; if it was that one, run \
-                  `larder admin scrub`";
-    Error::corrupt(what).advise(advice)
+/// Returns the error for a record that cannot be decrypted. The key check is stored in the superblock, so if
+/// the superblock is lost, a wrong key is indistinguishable from damage.
+pub(crate) fn decrypt_error(message: &str) -> Error {
+    let hint = "use the encryption key that the drive was created with; if the key is correct, run `larder admin \
+         scrub`";
+    Error::corrupt(message).with_hint(hint)
 }
 
 #[cfg(test)]
@@ -89,20 +90,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sealed_bytes_come_back_and_a_flipped_bit_does_not() {
-        let seal = Seal::new(&[1; 32]);
+    fn round_trips_and_detects_tampering() {
+        let cipher = LogCipher::new(&[1; 32]);
         for len in [0, 1, 1000] {
-            let plain = vec![7; len];
-            let sealed = seal.seal(&plain);
-            assert_eq!(sealed.len(), len + SEAL_BYTES);
-            assert_eq!(seal.open(sealed.clone()).expect("the key matches"), plain);
-            assert!(Seal::new(&[2; 32]).open(sealed.clone()).is_err());
-            for byte in 0..sealed.len() {
-                let mut bad = sealed.clone();
+            let plaintext = vec![7; len];
+            let ciphertext = cipher.encrypt(&plaintext);
+            assert_eq!(ciphertext.len(), len + CIPHER_OVERHEAD_BYTES);
+            assert_eq!(cipher.decrypt(ciphertext.clone()).expect("the key matches"), plaintext);
+            assert!(LogCipher::new(&[2; 32]).decrypt(ciphertext.clone()).is_err());
+            for byte in 0..ciphertext.len() {
+                let mut bad = ciphertext.clone();
                 bad[byte] ^= 1;
-                assert!(seal.open(bad).is_err());
+                assert!(cipher.decrypt(bad).is_err());
             }
         }
-        assert!(seal.open(vec![0; 39]).is_err());
+        assert!(cipher.decrypt(vec![0; 39]).is_err());
     }
 }

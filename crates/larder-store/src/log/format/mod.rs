@@ -1,9 +1,9 @@
-//! The bytes on disk: positions, records, edits of the index, encryption, and the superblock.
+//! The on-disk formats: positions, records, index edits, encryption and the superblock.
 //!
-//! These modules encode, decode and verify bytes. They open no file, so tests can give them any input.
+//! These modules only encode, decode and verify bytes. They do no I/O, so tests can feed them any input.
 
+pub(crate) mod cipher;
 pub(crate) mod edits;
 pub(crate) mod position;
 pub(crate) mod record;
-pub(crate) mod seal;
 pub(crate) mod superblock;

@@ -1,40 +1,40 @@
-//! The binary format of a segment: its header, and the header of each record.
+//! The binary format of segment headers and record headers.
 //!
-//! All numbers are little endian. A segment begins with
+//! All numbers are little endian. A segment begins with this header:
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 8 | `LRDSEGM1` |
-//! | 8 | 4 | number of the segment |
-//! | 12 | 16 | id of the store |
+//! | 8 | 4 | segment number |
+//! | 12 | 16 | store id |
 //! | 28 | 4 | length of the previous segment when this one was created; 0 if unknown |
 //! | 32 | 28 | zeros |
 //! | 60 | 4 | CRC32C of bytes 0 to 59 |
 //!
-//! Records follow. Each has a header and a payload:
+//! Records follow, each consisting of this header and a payload:
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | `LRD1` |
 //! | 4 | 1 | kind: 1 CHUNK, 2 META, 3 COMMIT, 4 META of format 2, 5 META of format 3 |
 //! | 5 | 1 | flags: 1 compressed with zstd, 2 encrypted, 4 META of format 2 |
 //! | 6 | 2 | zeros |
 //! | 8 | 4 | length of the stored payload |
-//! | 12 | 4 | CHUNK, META: length of the plain payload; COMMIT: number of META records in the batch |
-//! | 16 | 8 | position of the header: offset in the segment, then number of the segment |
-//! | 24 | 32 | CHUNK: id; else zeros |
+//! | 12 | 4 | CHUNK, META: length of the decoded payload; COMMIT: number of META records in the batch |
+//! | 16 | 8 | position of the header: offset in the segment, then segment number |
+//! | 24 | 32 | CHUNK: id; otherwise zeros |
 //! | 56 | 4 | CHUNK, META: CRC32C of the stored payload; COMMIT: CRC32C of the CRCs of its META records |
 //! | 60 | 4 | CRC32C of bytes 0 to 59, seeded with the CRC32C of the store id |
 //!
-//! A header contains its own position and depends on the store id. So neither a stale disk block nor a copy
-//! of a segment that is stored as the content of a file is mistaken for a record.
+//! A header contains its own position, and its checksum depends on the store id. This prevents a stale disk
+//! block, or a segment stored as the content of a user's file, from being mistaken for a record.
 //!
-//! Zeros may follow the last record of the last segment, where the next records will be. They are cut off
-//! before another segment is created, and when the store is closed.
+//! The last segment may end in zero padding, which later records overwrite. The padding is truncated before
+//! another segment is created and when the store is closed.
 //!
-//! A compressed META record has format 3. An earlier program takes a META record of a later format for a
-//! damaged one, and so deletes nothing. It opens such a log only if the superblock, which would refuse it, is
-//! missing.
+//! A compressed META record has format 3. Older versions of Larder treat a META record in a newer format as
+//! damaged, and therefore delete nothing. They open such a log only if the superblock, which would make them
+//! refuse it, is missing.
 
 use super::position::LogPosition;
 use super::superblock::Version;
@@ -46,15 +46,15 @@ pub(crate) const HEADER_BYTES: usize = 64;
 pub(crate) const ZSTD: u8 = 1;
 /// Flag in [`Header::flags`]: the payload is encrypted.
 pub(crate) const ENCRYPTED: u8 = 2;
-/// Flag in [`Header::flags`]: the META record has something that programs for format 1 do not know.
+/// Flag in [`Header::flags`]: the META record contains data that format 1 readers do not understand.
 pub(crate) const FORMAT_2: u8 = 4;
 /// The maximum length of a payload in bytes. A chunk has at most 1 MiB, a META record less than 2 MiB, and
 /// encryption adds little.
-pub(crate) const PAYLOAD_MAX_BYTES: u32 = 8 << 20;
+pub(crate) const MAX_PAYLOAD_BYTES: u32 = 8 << 20;
 
 const MAGIC: [u8; 4] = *b"LRD1";
 const SEGMENT_MAGIC: [u8; 8] = *b"LRDSEGM1";
-const CRC_AT: usize = 60;
+const CRC_OFFSET: usize = 60;
 /// The kind of a META record of format 2.
 const META_2: u8 = 4;
 /// The kind of a META record of format 3.
@@ -68,7 +68,7 @@ pub(crate) enum RecordKind {
     Chunk = 1,
     /// A part of a batch.
     Meta = 2,
-    /// The end of a batch. The META records before it are valid only with this mark.
+    /// The end of a batch. The batch's META records are valid only if this record follows them.
     Commit = 3,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Format {
 pub(crate) struct Header {
     /// Kind of the record.
     pub kind: RecordKind,
-    /// [`ZSTD`], [`ENCRYPTED`] and [`FORMAT_2`].
+    /// A combination of [`ZSTD`], [`ENCRYPTED`] and [`FORMAT_2`].
     pub flags: u8,
     /// Length of the stored payload in bytes.
     pub stored_len: u32,
@@ -143,14 +143,14 @@ impl Format {
         bytes[24..56].copy_from_slice(&header.id.0);
         bytes[56..60].copy_from_slice(&header.payload_crc.to_le_bytes());
         let crc = self.header_crc(&bytes);
-        bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+        bytes[CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
     /// Decodes the header at `position`. Returns `None` if the bytes are not a header of this store and
     /// position.
     pub(crate) fn decode(&self, bytes: &[u8; HEADER_BYTES], position: LogPosition) -> Option<Header> {
-        if bytes[..4] != MAGIC || word(bytes, CRC_AT) != self.header_crc(bytes) {
+        if bytes[..4] != MAGIC || read_u32(bytes, CRC_OFFSET) != self.header_crc(bytes) {
             return None;
         }
         let kind = match bytes[4] {
@@ -159,17 +159,17 @@ impl Format {
             3 => RecordKind::Commit,
             _ => return None,
         };
-        let place = u64::from(word(bytes, 20)) << 32 | u64::from(word(bytes, 16));
+        let raw_position = u64::from(read_u32(bytes, 20)) << 32 | u64::from(read_u32(bytes, 16));
         let header = Header {
             kind,
             flags: bytes[5],
-            stored_len: word(bytes, 8),
-            raw_len: word(bytes, 12),
-            position: LogPosition(place),
+            stored_len: read_u32(bytes, 8),
+            raw_len: read_u32(bytes, 12),
+            position: LogPosition(raw_position),
             id: ChunkId(bytes[24..56].try_into().expect("the range has 32 bytes")),
             payload_crc: payload_crc(bytes),
         };
-        (header.position == position && header.stored_len <= PAYLOAD_MAX_BYTES).then_some(header)
+        (header.position == position && header.stored_len <= MAX_PAYLOAD_BYTES).then_some(header)
     }
 
     /// Encodes the header of segment `number`. `predecessor_bytes` is the length of the previous segment, or
@@ -180,32 +180,32 @@ impl Format {
         bytes[8..12].copy_from_slice(&number.to_le_bytes());
         bytes[12..28].copy_from_slice(&self.store_id);
         bytes[28..32].copy_from_slice(&predecessor_bytes.to_le_bytes());
-        let crc = crc32c::crc32c(&bytes[..CRC_AT]);
-        bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32c::crc32c(&bytes[..CRC_OFFSET]);
+        bytes[CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
     /// Decodes the header of segment `number`: the format of its store and the length of the previous
     /// segment. Returns `None` if the header is damaged.
     pub(crate) fn decode_segment(bytes: &[u8; HEADER_BYTES], number: u32) -> Option<(Format, u32)> {
-        let whole = bytes[..8] == SEGMENT_MAGIC
-            && word(bytes, 8) == number
-            && word(bytes, CRC_AT) == crc32c::crc32c(&bytes[..CRC_AT]);
+        let is_valid = bytes[..8] == SEGMENT_MAGIC
+            && read_u32(bytes, 8) == number
+            && read_u32(bytes, CRC_OFFSET) == crc32c::crc32c(&bytes[..CRC_OFFSET]);
         let store_id = bytes[12..28].try_into().expect("the range has 16 bytes");
-        whole.then_some((Format { store_id }, word(bytes, 28)))
+        is_valid.then_some((Format { store_id }, read_u32(bytes, 28)))
     }
 
     fn header_crc(&self, bytes: &[u8; HEADER_BYTES]) -> u32 {
-        crc32c::crc32c_append(crc32c::crc32c(&self.store_id), &bytes[..CRC_AT])
+        crc32c::crc32c_append(crc32c::crc32c(&self.store_id), &bytes[..CRC_OFFSET])
     }
 }
 
-/// Returns [`Header::payload_crc`] of an encoded header, of which other parts may be damaged.
+/// Extracts [`Header::payload_crc`] from an encoded header whose other fields may be damaged.
 pub(crate) fn payload_crc(header: &[u8; HEADER_BYTES]) -> u32 {
-    word(header, 56)
+    read_u32(header, 56)
 }
 
-fn word(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the range has 4 bytes"))
 }
 
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn record_header_is_golden() {
+    fn record_header_encoding_is_stable() {
         let bytes = FORMAT.encode(&header());
         assert_eq!(bytes[..16], *b"LRD1\x01\x01\0\0\x02\x01\0\0\x04\x03\0\0");
         assert_eq!(bytes[16..24], [64, 0, 0, 0, 7, 0, 0, 0]);
@@ -238,13 +238,13 @@ mod tests {
         for (flags, kind) in [(ENCRYPTED, 2), (ENCRYPTED | FORMAT_2, 4), (ZSTD, 5), (ZSTD | FORMAT_2, 5)] {
             let next = Header { kind: RecordKind::Meta, flags, ..header() };
             let bytes = FORMAT.encode(&next);
-            assert_eq!(bytes[4..6], [kind, flags], "earlier programs do not know later kinds");
+            assert_eq!(bytes[4..6], [kind, flags], "older versions must not recognize newer formats");
             assert_eq!(FORMAT.decode(&bytes, LogPosition::new(7, 64)), Some(next));
         }
     }
 
     #[test]
-    fn header_of_another_position_or_store_is_rejected() {
+    fn rejects_headers_from_another_position_or_store() {
         let bytes = FORMAT.encode(&header());
         assert_eq!(FORMAT.decode(&bytes, LogPosition::new(7, 65)), None);
         assert_eq!(Format { store_id: [8; 16] }.decode(&bytes, LogPosition::new(7, 64)), None);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn segment_header_is_golden() {
+    fn segment_header_encoding_is_stable() {
         let bytes = FORMAT.encode_segment(3, 0x0506);
         assert_eq!(bytes[..12], *b"LRDSEGM1\x03\0\0\0");
         assert_eq!(bytes[12..28], [9; 16]);

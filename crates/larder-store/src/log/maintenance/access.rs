@@ -1,7 +1,8 @@
-//! All that maintenance can do with a store: read its index, and move, delete and quarantine records.
+//! The interface between maintenance tasks and the store: reading the index, and moving, deleting and
+//! quarantining records.
 //!
-//! Collection, eviction, compaction and scrub decide what to do. They never see the locks of the engine. Each
-//! change here checks again, under the lock on the end of the log, that it still applies.
+//! Garbage collection, eviction, compaction and scrubbing decide what to do, but never handle the engine's
+//! locks. Each change made here rechecks, under the log lock, that it still applies.
 
 use crate::chunks::Leases;
 use crate::kv::{KeyValue, WriteBatch};
@@ -25,30 +26,33 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The number of chunks that are deleted under one lock, which takes about 50 µs.
-const DROPS_PER_BATCH: usize = 64;
-/// On a full disk, maintenance ends the current segment early, because only earlier ones can be compacted.
-/// The segment must have at least its maximum length divided by this, so that there are not too many.
-const EARLY_END_SHARE: u32 = 16;
+const DELETES_PER_BATCH: usize = 64;
+/// On a full disk, maintenance starts a new segment early, because only earlier segments can be compacted. To
+/// avoid many tiny segments, this happens only if the current segment has reached the maximum segment size
+/// divided by this.
+const EARLY_ROLL_DIVISOR: u32 = 16;
 /// The approximate size of a batch of moved edits. Each batch is moved under one lock.
 pub(crate) const MOVE_BATCH_BYTES: usize = 64 << 10;
-/// The location of a value that the index itself contains.
-const NOWHERE: RecordLocation =
+/// A placeholder location for values that are stored inline in the index.
+const NO_LOCATION: RecordLocation =
     RecordLocation { position: LogPosition(0), stored_len: 0, raw_len: 0, flags: 0 };
 
 /// An owned [`Edit`].
 pub(crate) type OwnedEdit = (Vec<u8>, Option<Vec<u8>>);
 
-/// A chunk, with its index key and slot.
+/// A chunk's id, with its index key and slot.
 pub(crate) type ChunkEntry = (ChunkId, Vec<u8>, Vec<u8>);
 
-/// Returns true if a chunk must stay after all. Called under the lock that deletes it.
-pub(crate) type Spares<'a> = &'a dyn Fn(&ChunkId) -> bool;
+/// A last-moment check that returns true if a chunk must be kept after all. Called under the lock that
+/// deletes the chunk.
+pub(crate) type KeepCheck<'a> = &'a dyn Fn(&ChunkId) -> bool;
 
-/// Limits the speed of maintenance. It is called with the number of bytes that were just read, and returns
-/// when more may be read.
-pub type Pace<'a> = &'a mut dyn FnMut(u64);
+/// A rate limiter for maintenance. It is called with the number of bytes just read, and blocks until more may
+/// be read.
+pub type Throttle<'a> = &'a mut dyn FnMut(u64);
 
-/// The exclusive right to run maintenance. If the index failed meanwhile, dropping this requests a rebuild.
+/// An exclusive guard for running maintenance. Dropping it requests a rebuild if the index has failed in the
+/// meantime.
 pub(crate) struct Maintenance<'a> {
     engine: &'a Engine,
     guard: Option<MutexGuard<'a, ()>>,
@@ -56,19 +60,20 @@ pub(crate) struct Maintenance<'a> {
     pub codec: &'a Codec,
     pub reserve: &'a Reserve,
     pub leases: &'a Leases,
-    /// See [`Engine::kept`].
-    pub kept: &'a Mutex<BTreeSet<u32>>,
+    /// See [`Engine::skipped_segments`].
+    pub skipped_segments: &'a Mutex<BTreeSet<u32>>,
 }
 
 impl Drop for Maintenance<'_> {
     fn drop(&mut self) {
-        // Unlock before the checkpointer is notified, because it does not wait for this lock.
+        // Release the maintenance lock before notifying the checkpointer, which would skip the rebuild rather
+        // than wait for this lock.
         drop(self.guard.take());
-        let mut work = self.engine.work.lock();
-        if work.index_lost && !work.rebuild {
-            work.rebuild = true;
-            work.wanted = true;
-            self.engine.work_changed.notify_all();
+        let mut checkpointer = self.engine.checkpointer.lock();
+        if checkpointer.index_lost && !checkpointer.rebuild_requested {
+            checkpointer.rebuild_requested = true;
+            checkpointer.checkpoint_requested = true;
+            self.engine.checkpointer_changed.notify_all();
         }
     }
 }
@@ -76,8 +81,16 @@ impl Drop for Maintenance<'_> {
 impl<'a> Maintenance<'a> {
     /// Waits until no other maintenance runs, and blocks further maintenance until the result is dropped.
     pub(crate) fn begin(engine: &'a Engine) -> Self {
-        let Engine { segments, codec, reserve, leases, kept, .. } = engine;
-        Self { engine, guard: Some(engine.maintenance.lock()), segments, codec, reserve, leases, kept }
+        let Engine { segments, codec, reserve, leases, skipped_segments, .. } = engine;
+        Self {
+            engine,
+            guard: Some(engine.maintenance.lock()),
+            segments,
+            codec,
+            reserve,
+            leases,
+            skipped_segments,
+        }
     }
 
     /// Like [`Maintenance::begin`], for work that deletes chunks.
@@ -89,8 +102,8 @@ impl<'a> Maintenance<'a> {
         engine.check_complete().map(|()| maintenance)
     }
 
-    /// Lets other maintenance that waits run to its end, and then takes the right back.
-    pub(crate) fn let_others_run(&mut self) {
+    /// Yields the maintenance lock to any waiting task, then reacquires it.
+    pub(crate) fn yield_lock(&mut self) {
         if let Some(guard) = &mut self.guard {
             MutexGuard::bump(guard);
         }
@@ -107,8 +120,12 @@ impl<'a> Maintenance<'a> {
     }
 
     /// Calls `visit` for each chunk in the index under `kind`, with its key and its undecoded slot.
-    pub(crate) fn each_chunk(&self, kind: u8, mut visit: impl FnMut(ChunkEntry) -> Result<()>) -> Result<()> {
-        self.engine.each_slot(&[kind], |key, slot| visit((slot::chunk_of(&key)?, key, slot)))
+    pub(crate) fn for_each_chunk(
+        &self,
+        kind: u8,
+        mut visit: impl FnMut(ChunkEntry) -> Result<()>,
+    ) -> Result<()> {
+        self.engine.for_each_slot(&[kind], |key, slot| visit((slot::parse_chunk_key(&key)?, key, slot)))
     }
 
     /// See [`Engine::read_chunk`].
@@ -129,44 +146,47 @@ impl<'a> Maintenance<'a> {
             .is_some_and(|slot| slot == RecordLocation::from_header(header).chunk_slot()))
     }
 
-    /// Returns true if the index still has what `edit` set in the record at `place`.
+    /// Returns true if `edit`, from the record at `location`, still matches the key's current slot.
     pub(crate) fn is_live(
         &self,
         edit: Edit<'_>,
-        current: Option<&[u8]>,
-        place: RecordLocation,
+        current_slot: Option<&[u8]>,
+        location: RecordLocation,
     ) -> Result<bool> {
-        let Some(current) = current else { return Ok(edit.1.is_none()) };
-        Ok(match (edit.1, Slot::decode(current)?) {
-            (Some(_), Slot::Pointer(now)) => now == place,
-            (Some(value), now) => self.codec.value(now)?.is_some_and(|now| now == value),
+        let Some(current_slot) = current_slot else { return Ok(edit.1.is_none()) };
+        Ok(match (edit.1, Slot::decode(current_slot)?) {
+            (Some(_), Slot::Pointer(indexed)) => indexed == location,
+            (Some(value), indexed) => {
+                self.codec.decode_slot(indexed)?.is_some_and(|indexed| indexed == value)
+            }
             (None, _) => false,
         })
     }
 
-    /// Ends the current segment if the disk is full, so that it can be compacted, too. A very short one is
-    /// continued.
+    /// Rolls to a new segment if the disk is full, so that the current one can be compacted too. Does nothing
+    /// if the current segment is very short.
     ///
     /// # Errors
-    /// `Unavailable` if the store refuses writes; errors of the disk, except `NoSpace`.
-    pub(crate) fn end_segment_if_full(&self) -> Result<()> {
-        if self.reserve.lacking_bytes(chunker::MAX_BYTES as u64)? == 0 {
+    /// `Unavailable` if the store is rejecting writes; disk errors other than `NoSpace`.
+    pub(crate) fn roll_if_disk_full(&self) -> Result<()> {
+        if self.reserve.shortfall(chunker::MAX_BYTES as u64)? == 0 {
             return Ok(());
         }
         let mut log = self.engine.appender.lock()?;
-        if log.end().offset() < self.engine.settings.segment_bytes / EARLY_END_SHARE {
+        if log.end().offset() < self.engine.settings.segment_bytes / EARLY_ROLL_DIVISOR {
             return Ok(());
         }
         match self.reserve.with_reserve(|| log.roll()) {
             // Compacting the earlier segments may still free space.
             Err(error) if error.kind().is_full() => Ok(()),
-            ended => ended,
+            result => result,
         }
     }
 
-    /// Makes sure that a start replays nothing of segment `number`, which is not the current one.
+    /// Checkpoints past segment `number`, so that startup never has to replay it. It must not be the current
+    /// segment.
     pub(crate) fn checkpoint_after(&self, number: u32) -> Result<()> {
-        // The first checkpoint may only finish one that failed, and then reflects an earlier end of the log.
+        // The first checkpoint may only complete an earlier failed one, which covers less of the log.
         while self.engine.superblock.lock().checkpoint <= LogPosition::new(number, u32::MAX) {
             self.engine.checkpoint()?;
         }
@@ -176,36 +196,37 @@ impl<'a> Maintenance<'a> {
     /// Deletes segment `number`, once the records that were moved out of it are durable.
     pub(crate) fn remove_segment(&self, number: u32) -> Result<()> {
         self.engine.appender.wait_durable(self.engine.appender.end())?;
-        // Another store may have a segment with this number at this path.
+        // Check that the data directory has not been replaced, because another store at this path may have a
+        // segment with the same number.
         self.engine.appender.check_in_place()?;
         self.segments.remove(number)?;
-        // Before the next segment is deleted: its tombstones may have been dropped because this segment is
-        // gone.
-        self.segments.sync_names()?;
-        self.reserve.renew();
+        // Make the deletion durable before deleting another segment, whose tombstones may have been dropped
+        // on the assumption that this one is gone.
+        self.segments.sync_dir()?;
+        self.reserve.replenish();
         Ok(())
     }
 
-    /// Deletes the chunks in `dead`, unless a lease or `spares` protects them by now.
+    /// Deletes the chunks in `dead`, unless a lease or `must_keep` protects them by now.
     pub(crate) fn delete_all(
         &self,
         dead: &[ChunkEntry],
-        spares: Spares<'_>,
-        collected: &mut GcStats,
+        must_keep: KeepCheck<'_>,
+        stats: &mut GcStats,
     ) -> Result<()> {
-        dead.chunks(DROPS_PER_BATCH).try_for_each(|batch| self.delete_batch(batch, spares, collected))
+        dead.chunks(DELETES_PER_BATCH).try_for_each(|batch| self.delete_batch(batch, must_keep, stats))
     }
 
-    fn delete_batch(&self, dead: &[ChunkEntry], spares: Spares<'_>, collected: &mut GcStats) -> Result<()> {
+    fn delete_batch(&self, dead: &[ChunkEntry], must_keep: KeepCheck<'_>, stats: &mut GcStats) -> Result<()> {
         self.engine.wait_for_memtable()?;
         let mut log = self.engine.appender.lock()?;
         // A writer first protects a chunk and then looks it up. Under this lock, either its lease is visible
         // here, or the writer will find that the chunk is missing.
         let mut tables = self.engine.tables.write();
-        let free = dead.iter().filter(|(id, ..)| !self.leases.holds(id) && !spares(id));
+        let deletable = dead.iter().filter(|(id, ..)| !self.leases.protects(id) && !must_keep(id));
         let mut edits = Vec::with_capacity(dead.len());
         let mut bytes = 0;
-        for (_, key, slot) in free {
+        for (_, key, slot) in deletable {
             edits.push((key.clone(), None));
             if let Slot::Chunk(location) = Slot::decode(slot)? {
                 bytes += location.record_bytes();
@@ -217,14 +238,14 @@ impl<'a> Maintenance<'a> {
                 &self.engine.payloads(&WriteBatch { edits: edits.clone(), changes: Vec::new() })?,
             )?;
         }
-        collected.chunks += edits.len() as u64;
-        collected.chunk_bytes += bytes;
+        stats.chunks += edits.len() as u64;
+        stats.chunk_bytes += bytes;
         for (key, _) in edits {
             tables.active.set(key, None);
         }
-        let full = tables.active.bytes() >= self.engine.settings.memtable_bytes;
+        let is_full = tables.active.bytes() >= self.engine.settings.memtable_bytes;
         drop(tables);
-        self.engine.appended(log, full);
+        self.engine.after_append(log, is_full);
         Ok(())
     }
 
@@ -237,31 +258,32 @@ impl<'a> Maintenance<'a> {
         self.engine.wait_for_memtable()?;
         let key = slot::chunk_key(&header.id);
         let mut log = self.engine.appender.lock()?;
-        // The chunk was deleted, or quarantined and put again, after it was looked up.
+        // The chunk may have been deleted, or quarantined and put again, since the caller looked it up.
         if !self.is_current(header)? {
             return Ok(0);
         }
-        // Unlike a new chunk, this frees more space than it takes, because the old segment will be deleted.
-        let moved = self.reserve.with_reserve(|| log.chunk(*header, payload))?;
+        // Unlike a new chunk, a moved chunk may use the reserve. Moving it frees more space than it takes,
+        // because the old segment will be deleted.
+        let moved = self.reserve.with_reserve(|| log.append_chunk(*header, payload))?;
         self.engine.apply_slots(log, [(key, Some(RecordLocation::from_header(&moved).chunk_slot()))]);
         Ok(moved.record_bytes().into())
     }
 
-    /// Appends the edits that are still live again. Each comes with the location of its record. Returns the
-    /// number of bytes.
+    /// Appends those edits that are still live, and returns the number of bytes written. Each edit comes with
+    /// the location of its original record.
     ///
     /// # Errors
-    /// `NoSpace`, and other errors of the disk and the index.
-    pub(crate) fn move_edits(&self, waiting: Vec<(RecordLocation, OwnedEdit)>) -> Result<u64> {
-        if waiting.is_empty() {
+    /// `NoSpace` and other disk or index errors.
+    pub(crate) fn move_edits(&self, pending: Vec<(RecordLocation, OwnedEdit)>) -> Result<u64> {
+        if pending.is_empty() {
             return Ok(0);
         }
         self.engine.wait_for_memtable()?;
         let mut log = self.engine.appender.lock()?;
-        let mut edits = Vec::with_capacity(waiting.len());
-        for (place, (key, value)) in waiting {
-            let current = self.slot(&key)?;
-            if self.is_live((&key, value.as_deref()), current.as_deref(), place)? {
+        let mut edits = Vec::with_capacity(pending.len());
+        for (location, (key, value)) in pending {
+            let current_slot = self.slot(&key)?;
+            if self.is_live((&key, value.as_deref()), current_slot.as_deref(), location)? {
                 edits.push((key, value));
             }
         }
@@ -275,26 +297,27 @@ impl<'a> Maintenance<'a> {
         let mut edits = batch.edits.into_iter();
         for (header, payload) in headers.iter().zip(&payloads) {
             for (key, value) in edits.by_ref().take(payload.edits) {
-                // The index already has the short values. A long value has a new position.
+                // Short values are stored in the index itself, so their slots stay the same. The slot of a
+                // long value must point to its new record.
                 match value {
-                    Some(value) if edits::is_long(&value) => {
-                        tables.active.set(key, Some(self.codec.slot(header, &value)));
+                    Some(value) if edits::is_large(&value) => {
+                        tables.active.set(key, Some(self.codec.encode_slot(header, &value)));
                     }
                     value => tables.active.count_reappended(&key, &value.unwrap_or_default()),
                 }
             }
         }
-        let full = tables.active.replay_bytes() >= self.engine.settings.memtable_bytes;
+        let is_full = tables.active.replay_bytes() >= self.engine.settings.memtable_bytes;
         drop(tables);
         let bytes =
             headers.iter().map(|header| u64::from(header.record_bytes())).sum::<u64>() + HEADER_BYTES as u64;
-        self.engine.appended(log, full);
+        self.engine.after_append(log, is_full);
         Ok(bytes)
     }
 
     /// Writes a new record for the chunk at `location`, whose body is intact but whose header is damaged. A
     /// rebuild finds chunks only by their headers.
-    pub(crate) fn store_again(&self, id: &ChunkId, location: RecordLocation) -> Result<()> {
+    pub(crate) fn rewrite_chunk(&self, id: &ChunkId, location: RecordLocation) -> Result<()> {
         if self.engine.location(id)? != Some(location) {
             return Ok(());
         }
@@ -310,29 +333,30 @@ impl<'a> Maintenance<'a> {
 
     /// Quarantines chunk `id` if it is still at `location`. Returns true if it did. The record is kept as
     /// long as it may still be intact.
-    pub(crate) fn quarantine(&self, id: &ChunkId, location: RecordLocation, why: &Error) -> Result<bool> {
+    pub(crate) fn quarantine(&self, id: &ChunkId, location: RecordLocation, cause: &Error) -> Result<bool> {
         let key = slot::chunk_key(id);
-        let aside = slot::quarantine_key(id);
-        let place = location.chunk_slot();
-        // After the data directory was moved, its path leads to nothing or to another store.
+        let quarantine_key = slot::quarantine_key(id);
+        let slot_bytes = location.chunk_slot();
+        // If the data directory was moved, reads fail because its path is gone or belongs to another store,
+        // not because of damage.
         self.engine.appender.check_in_place()?;
         self.engine.wait_for_memtable()?;
         let mut log = self.engine.appender.lock()?;
-        if self.slot(&key)?.as_ref() != Some(&place) {
+        if self.slot(&key)?.as_ref() != Some(&slot_bytes) {
             return Ok(false);
         }
-        tracing::error!(chunk = %id, at = %location.position, error = %why, "chunk damaged");
-        self.engine.quarantined.store(true, Ordering::Release);
-        let edits = vec![(key.clone(), None), (aside.clone(), Some(place.clone()))];
+        tracing::error!(chunk = %id, at = %location.position, error = %cause, "chunk damaged");
+        self.engine.has_quarantined.store(true, Ordering::Release);
+        let edits = vec![(key.clone(), None), (quarantine_key.clone(), Some(slot_bytes.clone()))];
         let headers = self
             .engine
             .append_batch(&mut log, &self.engine.payloads(&WriteBatch { edits, changes: Vec::new() })?)?;
-        let slot = headers.first().map(|header| self.codec.slot(header, &place));
+        let slot = headers.first().map(|header| self.codec.encode_slot(header, &slot_bytes));
         let mut tables = self.engine.tables.write();
         tables.active.set(key, None);
-        tables.active.set(aside, slot);
+        tables.active.set(quarantine_key, slot);
         drop(tables);
-        self.engine.appended(log, false);
+        self.engine.after_append(log, false);
         Ok(true)
     }
 
@@ -349,13 +373,13 @@ impl<'a> Maintenance<'a> {
         }
     }
 
-    /// Rebuilds the index with the same content. Reads use the old index if it still works; changes wait when
-    /// the memtable is full. With `accept_loss`, gives up what neither the log nor the old index has, because
-    /// of damaged records or missing segments.
+    /// Rebuilds the index from the log. Meanwhile, reads use the old index if it still works, and writes
+    /// block once the memtable is full. With `accept_loss`, data that is in neither the log nor the old
+    /// index, because of damaged records or missing segments, is abandoned.
     ///
     /// # Errors
-    /// `Corrupt` if segments are missing, or if the log has holes and the old index may have their content;
-    /// errors of the disk. After an error the old index stays in use.
+    /// `Corrupt` if segments are missing, or if the log has gaps whose content the old index may still have;
+    /// disk errors. The old index stays in use on error.
     pub(crate) fn rebuild(&self, accept_loss: bool) -> Result<()> {
         if !accept_loss {
             return self.engine.rebuild_now(false).map(drop);
@@ -364,92 +388,97 @@ impl<'a> Maintenance<'a> {
             self.reappend_lost(&mut ScrubStats::default())?;
         }
         let holes = self.engine.rebuild_now(true)?;
-        self.segments.give_up_missing()?;
+        self.segments.forget_missing()?;
         self.engine.record_harmless_holes(&holes)
     }
 
-    /// Appends the metadata of damaged records and of missing segments again, from the current index.
+    /// Recovers the metadata of damaged records and missing segments from the current index, and appends it
+    /// to the log again.
     ///
     /// # Errors
-    /// `Corrupt` if the index was built without those records, `Unavailable` while it is being rebuilt, and
-    /// errors of the disk and the index.
-    pub(crate) fn reappend_lost(&self, scrubbed: &mut ScrubStats) -> Result<()> {
+    /// `Corrupt` if the index was built without those records; `Unavailable` while it is being rebuilt; disk
+    /// and index errors.
+    pub(crate) fn reappend_lost(&self, stats: &mut ScrubStats) -> Result<()> {
         self.engine.check_complete()?;
         self.engine.check_index()?;
         let is_complete = self.segments.missing().is_empty();
         let span = self.segments.first_record()..self.engine.appender.end();
-        let fresh = self.engine.create_index()?;
-        let outcome = self.engine.refill(&fresh, span, DamagePolicy::Skipped).and_then(|holes| {
+        let rebuilt = self.engine.create_index()?;
+        let outcome = self.engine.fill_index(&rebuilt, span, DamagePolicy::Skip).and_then(|holes| {
             if is_complete && holes.is_empty() {
                 return Ok(());
             }
-            self.reappend_difference(&fresh, &holes, scrubbed)
+            self.reappend_difference(&rebuilt, &holes, stats)
         });
-        fresh.discard();
+        rebuilt.discard();
         outcome
     }
 
-    /// Appends everything that the current index has and `fresh`, which was built from a log with `holes` or
-    /// without some segments, lacks.
-    fn reappend_difference(&self, fresh: &Index, holes: &[Hole], scrubbed: &mut ScrubStats) -> Result<()> {
-        let mut waiting = Vec::new();
-        let mut waiting_bytes = 0;
-        self.each_difference(fresh, |key| {
-            match self.current(&key) {
-                Ok(Some((place, edit))) => {
-                    waiting_bytes += edit.0.len() + edit.1.as_ref().map_or(0, Vec::len);
-                    waiting.push((place, edit));
-                    scrubbed.restated += 1;
+    /// Appends every entry in which the current index differs from `rebuilt`, an index built from a log with
+    /// `holes` or missing segments.
+    fn reappend_difference(&self, rebuilt: &Index, holes: &[Hole], stats: &mut ScrubStats) -> Result<()> {
+        let mut pending = Vec::new();
+        let mut pending_bytes = 0;
+        self.for_each_difference(rebuilt, |key| {
+            match self.current_edit(&key) {
+                Ok(Some((location, edit))) => {
+                    pending_bytes += edit.0.len() + edit.1.as_ref().map_or(0, Vec::len);
+                    pending.push((location, edit));
+                    stats.recovered += 1;
                 }
-                Ok(None) => scrubbed.restated += 1,
+                Ok(None) => stats.recovered += 1,
                 Err(error) if error.kind().is_full() => return Err(error),
                 Err(error) => {
                     tracing::error!(key = %key.escape_ascii(), %error, "value lost with a damaged record");
-                    scrubbed.lost += 1;
+                    stats.lost += 1;
                 }
             }
-            if waiting_bytes >= MOVE_BATCH_BYTES {
-                self.move_edits(std::mem::take(&mut waiting))?;
-                waiting_bytes = 0;
+            if pending_bytes >= MOVE_BATCH_BYTES {
+                self.move_edits(std::mem::take(&mut pending))?;
+                pending_bytes = 0;
             }
             Ok(())
         })?;
-        self.move_edits(waiting)?;
+        self.move_edits(pending)?;
         // The recovered data must be durable before the holes are recorded as harmless.
         self.engine.appender.wait_durable(self.engine.appender.end())?;
-        if scrubbed.lost == 0 { self.engine.record_harmless_holes(holes) } else { Ok(()) }
+        if stats.lost == 0 { self.engine.record_harmless_holes(holes) } else { Ok(()) }
     }
 
-    /// Returns the edit that restores the current entry of `key` and the location of its record. A chunk is
-    /// stored again at once, and the result is `None`.
-    fn current(&self, key: &[u8]) -> Result<Option<(RecordLocation, OwnedEdit)>> {
-        let Some(slot) = self.slot(key)? else { return Ok(Some((NOWHERE, (key.to_vec(), None)))) };
-        let place = match Slot::decode(&slot)? {
+    /// Returns the edit that restores the current entry of `key`, with the location of its record. For a
+    /// chunk, stores the chunk again immediately and returns `None`.
+    fn current_edit(&self, key: &[u8]) -> Result<Option<(RecordLocation, OwnedEdit)>> {
+        let Some(slot) = self.slot(key)? else { return Ok(Some((NO_LOCATION, (key.to_vec(), None)))) };
+        let record_location = match Slot::decode(&slot)? {
             Slot::Chunk(location) => {
-                let id = slot::chunk_of(key)?;
+                let id = slot::parse_chunk_key(key)?;
                 self.read_chunk(&id, location)?;
-                return self.store_again(&id, location).map(|()| None);
+                return self.rewrite_chunk(&id, location).map(|()| None);
             }
             Slot::Pointer(location) => location,
-            Slot::Inline(_) | Slot::Sealed(_) => NOWHERE,
+            Slot::Inline(_) | Slot::Encrypted(_) => NO_LOCATION,
         };
-        Ok(Some((place, (key.to_vec(), self.engine.value(key)?))))
+        Ok(Some((record_location, (key.to_vec(), self.engine.value(key)?))))
     }
 
-    /// Calls `visit` for each key whose slots in the current index and in `fresh` differ.
-    fn each_difference(&self, fresh: &Index, mut visit: impl FnMut(Vec<u8>) -> Result<()>) -> Result<()> {
-        let mut others = fresh.range(Bound::Unbounded, &[]).peekable();
-        self.engine.each_slot(&[], |key, slot| {
-            while let Some(other) =
-                others.next_if(|other: &Result<KeyValue>| other.as_ref().is_ok_and(|other| other.0 < key))
+    /// Calls `visit` for each key whose slots in the current index and in `rebuilt` differ.
+    fn for_each_difference(
+        &self,
+        rebuilt: &Index,
+        mut visit: impl FnMut(Vec<u8>) -> Result<()>,
+    ) -> Result<()> {
+        let mut rebuilt_pairs = rebuilt.range(Bound::Unbounded, &[]).peekable();
+        self.engine.for_each_slot(&[], |key, slot| {
+            while let Some(other) = rebuilt_pairs
+                .next_if(|other: &Result<KeyValue>| other.as_ref().is_ok_and(|other| other.0 < key))
             {
                 visit(other?.0)?;
             }
-            let other = others
+            let other = rebuilt_pairs
                 .next_if(|other: &Result<KeyValue>| other.as_ref().map_or(true, |other| other.0 == key))
                 .transpose()?;
             if other.is_none_or(|(_, other)| other != slot) { visit(key) } else { Ok(()) }
         })?;
-        others.try_for_each(|other| visit(other?.0))
+        rebuilt_pairs.try_for_each(|other| visit(other?.0))
     }
 }

@@ -1,12 +1,13 @@
-//! Eviction: deletes the least recently used chunks that a server has too, until the log is short enough.
+//! Cache eviction: deletes the least recently used chunks that the server also has, until the log is small
+//! enough.
 //!
-//! As in garbage collection, the chunks that must stay are marked from the catalog each time. While it
-//! selects chunks, the eviction predicts which segments will be compacted, so that it counts only space that
-//! is really freed.
+//! As in garbage collection, the chunks to keep are marked from the catalog on every run. While selecting
+//! chunks, eviction predicts which segments will be compacted, so that it counts only space that will really
+//! be freed.
 
 use super::access::Maintenance;
-use super::collect::{Mark, Sweep, delete_where};
-use super::compaction::{COMPACT_BELOW_PERCENT, compact_emptied};
+use super::compaction::{COMPACT_BELOW_PERCENT, compact_sparse};
+use super::gc::{MarkFn, Sweep, delete_where};
 use crate::log::format::position::LogPosition;
 use crate::log::slot::{CHUNK, RecordLocation, Slot};
 use crate::log::stats::GcStats;
@@ -14,9 +15,9 @@ use crate::lru_clock::LruClock;
 use larder_core::{ChunkId, Result};
 use std::collections::{BTreeMap, HashSet};
 
-/// Maximum number of further passes while a full disk still lacks space. Each deletes at least the target
-/// length of the log divided by this.
-const PASSES_MAX: u64 = 8;
+/// The maximum number of additional passes while a full disk is still short of space. Each such pass deletes
+/// at least `1 / MAX_EXTRA_PASSES` of the target log size.
+const MAX_EXTRA_PASSES: u64 = 8;
 
 /// The LRU order of chunks: by last use, and by position in the log if the last use is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,8 +31,8 @@ struct Age {
 pub struct EvictionTarget {
     /// Maximum length of the log in bytes.
     pub log_bytes: u64,
-    /// Bytes of new chunks that have to fit on the disk. Chunks are deleted for them even if the log is short
-    /// enough.
+    /// The number of bytes of new chunks that must fit on the disk. Chunks are evicted to make room for them
+    /// even if the log is within its limit.
     pub available_bytes: u64,
 }
 
@@ -47,146 +48,148 @@ pub(crate) enum EvictionScope<'a> {
 /// The criteria of an eviction.
 struct Plan<'a> {
     sweep: Sweep<'a>,
-    recent: &'a LruClock,
+    lru: &'a LruClock,
     /// If set, only these chunks may be deleted.
     only: Option<&'a HashSet<ChunkId>>,
     /// Chunks are deleted until the log is predicted to have at most this many bytes.
-    log_bytes: u64,
-    /// Bytes that a full disk still lacks after the last pass. At least as many are deleted, regardless of
-    /// the prediction, or none if all together are too few.
+    target_log_bytes: u64,
+    /// The space that a full disk still lacks after the previous pass. The next pass deletes at least this
+    /// much, regardless of the prediction. If all candidates together are smaller than this, it deletes
+    /// nothing.
     missing_bytes: u64,
 }
 
 impl Plan<'_> {
     /// Returns the age of a chunk, or `None` if it must stay.
     fn age(&self, id: &ChunkId, location: &RecordLocation) -> Option<Age> {
-        let stays = self.only.is_some_and(|only| !only.contains(id)) || self.sweep.stays(id);
-        (!stays).then(|| Age { last_use: self.recent.last_use(id), position: location.position })
+        let must_keep = self.only.is_some_and(|only| !only.contains(id)) || self.sweep.is_live(id);
+        (!must_keep).then(|| Age { last_use: self.lru.last_use(id), position: location.position })
     }
 }
 
 /// The result of an eviction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Evicted {
+pub struct EvictionStats {
     /// The deleted chunks and the compacted segments.
-    pub collected: GcStats,
-    /// Approximate length of the log after the eviction in bytes, without concurrent writes. It exceeds the
-    /// target if too many chunks must stay.
-    pub left_bytes: u64,
+    pub gc: GcStats,
+    /// The approximate log size in bytes after the eviction, excluding concurrent writes. It exceeds the
+    /// target if too many chunks must be kept.
+    pub remaining_bytes: u64,
 }
 
 /// The predicted state of a segment while chunks are selected.
 #[derive(Default)]
 struct Forecast {
     bytes: u64,
-    used: u64,
+    live_bytes: u64,
     /// True for the current segment, which is never compacted.
     is_current: bool,
 }
 
 impl Forecast {
     /// Returns the length in bytes that remains after a compaction.
-    fn left(&self) -> u64 {
-        let goes = !self.is_current && self.used * 100 / self.bytes.max(1) < COMPACT_BELOW_PERCENT;
-        if goes { self.used } else { self.bytes }
+    fn remaining_bytes(&self) -> u64 {
+        let is_compacted =
+            !self.is_current && self.live_bytes * 100 / self.bytes.max(1) < COMPACT_BELOW_PERCENT;
+        if is_compacted { self.live_bytes } else { self.bytes }
     }
 }
 
-/// Deletes the chunks in `selection` that `mark` does not report and no lease protects, and compacts.
-/// Stops between two segments if `go_on` returns false. If `mark` returns that manifest pages could not
-/// be read, deletes nothing.
+/// Deletes the chunks in `scope` that are neither reported by `mark` nor leased, then compacts. Stops between
+/// segments if `should_continue` returns false. If `mark` reports unreadable manifest pages, nothing is
+/// deleted.
 ///
 /// # Errors
-/// Returns the same errors as [`super::collect::collect`].
+/// Same as [`super::gc::collect`].
 pub(crate) fn evict(
     log: &Maintenance<'_>,
-    selection: EvictionScope<'_>,
-    recent: &LruClock,
-    mark: impl FnOnce(Mark<'_>) -> Result<u64>,
-    go_on: &dyn Fn() -> bool,
-) -> Result<Evicted> {
-    let (target, only) = match selection {
+    scope: EvictionScope<'_>,
+    lru: &LruClock,
+    mark: impl FnOnce(MarkFn<'_>) -> Result<u64>,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<EvictionStats> {
+    let (target, only) = match scope {
         EvictionScope::Oldest(target) => (target, None),
         EvictionScope::Only(chunks) => (EvictionTarget::default(), Some(chunks)),
     };
-    log.end_segment_if_full()?;
-    let lacking_bytes = match target.available_bytes {
+    log.roll_if_disk_full()?;
+    let shortfall_bytes = match target.available_bytes {
         0 => 0,
-        bytes => log.reserve.lacking_bytes(bytes)?,
+        bytes => log.reserve.shortfall(bytes)?,
     };
-    let mut evicted = Evicted::default();
+    let mut stats = EvictionStats::default();
     let sweep = Sweep::begin(log.leases, mark)?;
-    evicted.collected.unread_pages = sweep.unread_pages;
-    if evicted.collected.unread_pages > 0 {
-        return Ok(evicted);
+    stats.gc.unreadable_pages = sweep.unreadable_pages;
+    if stats.gc.unreadable_pages > 0 {
+        return Ok(stats);
     }
-    let mut plan = Plan { sweep, recent, only, log_bytes: target.log_bytes, missing_bytes: 0 };
-    for pass in 0..=PASSES_MAX {
-        let (chosen, left_bytes) = choose(log, &plan)?;
-        if pass > 0 && chosen.is_none() {
+    let mut plan = Plan { sweep, lru, only, target_log_bytes: target.log_bytes, missing_bytes: 0 };
+    for pass in 0..=MAX_EXTRA_PASSES {
+        let (cutoff, remaining_bytes) = select_cutoff(log, &plan)?;
+        if pass > 0 && cutoff.is_none() {
             break;
         }
-        let last_use = chosen.map_or(0, |chosen| chosen.last_use);
-        let used = delete_where(
+        let last_use = cutoff.map_or(0, |cutoff| cutoff.last_use);
+        let live_chunk_bytes = delete_where(
             log,
             CHUNK,
             |id, location| {
-                chosen.is_some_and(|chosen| {
-                    location.and_then(|at| plan.age(id, &at)).is_some_and(|age| age <= chosen)
+                cutoff.is_some_and(|cutoff| {
+                    location.and_then(|at| plan.age(id, &at)).is_some_and(|age| age <= cutoff)
                 })
             },
             // A chunk that was used after it was selected is spared.
-            &|id| recent.last_use(id) > last_use,
-            &mut evicted.collected,
+            &|id| lru.last_use(id) > last_use,
+            &mut stats.gc,
         )?;
-        compact_emptied(log, &used, &mut evicted.collected, &mut |_| (), go_on)?;
-        evicted.left_bytes = left_bytes;
-        // Less may be free than predicted, because segments also contain metadata.
-        plan.missing_bytes = lacking_bytes.saturating_sub(evicted.collected.freed_bytes());
-        if plan.missing_bytes == 0 || !go_on() {
+        compact_sparse(log, &live_chunk_bytes, &mut stats.gc, &mut |_| (), should_continue)?;
+        stats.remaining_bytes = remaining_bytes;
+        // Less space may have been freed than predicted, because segments also contain metadata.
+        plan.missing_bytes = shortfall_bytes.saturating_sub(stats.gc.freed_bytes());
+        if plan.missing_bytes == 0 || !should_continue() {
             break;
         }
     }
-    Ok(evicted)
+    Ok(stats)
 }
 
 /// Returns the age of the youngest chunk to delete, if any, and the predicted length of the log in bytes.
-fn choose(log: &Maintenance<'_>, plan: &Plan<'_>) -> Result<(Option<Age>, u64)> {
+fn select_cutoff(log: &Maintenance<'_>, plan: &Plan<'_>) -> Result<(Option<Age>, u64)> {
     let end = log.end();
     let mut segments: BTreeMap<u32, Forecast> = BTreeMap::new();
     for number in log.segments.numbers() {
         let bytes = log.segments.length(number, end)?;
-        segments.insert(number, Forecast { bytes, used: 0, is_current: number >= end.segment() });
+        segments.insert(number, Forecast { bytes, live_bytes: 0, is_current: number >= end.segment() });
     }
-    let mut may_go = Vec::new();
-    log.each_chunk(CHUNK, |(id, _, slot)| {
+    let mut candidates = Vec::new();
+    log.for_each_chunk(CHUNK, |(id, _, slot)| {
         let Slot::Chunk(location) = Slot::decode(&slot)? else { return Ok(()) };
         let bytes = location.record_bytes();
-        segments.entry(location.position.segment()).or_default().used += bytes;
-        may_go.extend(plan.age(&id, &location).map(|age| (age, bytes)));
+        segments.entry(location.position.segment()).or_default().live_bytes += bytes;
+        candidates.extend(plan.age(&id, &location).map(|age| (age, bytes)));
         Ok(())
     })?;
-    may_go.sort_unstable();
-    let least_bytes = match plan.missing_bytes {
+    candidates.sort_unstable();
+    let min_bytes = match plan.missing_bytes {
         0 => 0,
-        missing => missing.max(plan.log_bytes / PASSES_MAX),
+        missing => missing.max(plan.target_log_bytes / MAX_EXTRA_PASSES),
     };
-    let mut left: u64 = segments.values().map(Forecast::left).sum();
-    if may_go.iter().map(|(_, bytes)| bytes).sum::<u64>() < plan.missing_bytes {
-        return Ok((None, left));
+    let mut remaining: u64 = segments.values().map(Forecast::remaining_bytes).sum();
+    if candidates.iter().map(|(_, bytes)| bytes).sum::<u64>() < plan.missing_bytes {
+        return Ok((None, remaining));
     }
-    let mut chosen = None;
-    let mut chosen_bytes = 0;
-    for (age, bytes) in may_go {
-        if left <= plan.log_bytes && chosen_bytes >= least_bytes {
+    let mut cutoff = None;
+    let mut selected_bytes = 0;
+    for (age, bytes) in candidates {
+        if remaining <= plan.target_log_bytes && selected_bytes >= min_bytes {
             break;
         }
         let segment = segments.entry(age.position.segment()).or_default();
-        left -= segment.left();
-        segment.used -= bytes;
-        left += segment.left();
-        chosen = Some(age);
-        chosen_bytes += bytes;
+        remaining -= segment.remaining_bytes();
+        segment.live_bytes -= bytes;
+        remaining += segment.remaining_bytes();
+        cutoff = Some(age);
+        selected_bytes += bytes;
     }
-    Ok((chosen, left))
+    Ok((cutoff, remaining))
 }

@@ -1,7 +1,7 @@
 //! Scrub: reads and verifies every record, quarantines damaged chunks, and recovers damaged metadata from the
 //! index.
 
-use super::access::{Maintenance, Pace};
+use super::access::{Maintenance, Throttle};
 use crate::log::format::position::LogPosition;
 use crate::log::format::record::RecordKind;
 use crate::log::record_reader::RecordReader;
@@ -12,74 +12,76 @@ use std::ops::Range;
 
 /// A scrub in progress.
 #[derive(Default)]
-struct Progress {
-    scrubbed: ScrubStats,
+struct ScrubProgress {
+    stats: ScrubStats,
     /// Ranges without a readable header.
-    unread: Vec<Range<LogPosition>>,
+    damaged_ranges: Vec<Range<LogPosition>>,
 }
 
-/// Reads and verifies every record of the log. This may take hours, so other maintenance may run between
-/// two records: on a full disk, writers wait for it. Records that are compacted meanwhile are verified
-/// when they are moved.
+/// Reads and verifies every record in the log. This can take hours, so between records it yields to other
+/// maintenance, such as a garbage collection that writers on a full disk are waiting for. Records that are
+/// compacted in the meantime are verified as they are moved.
 ///
 /// # Errors
-/// Returns errors of the index. Read errors of the disk count as damage. `Unavailable` if the work of
-/// this thread is cancelled.
-pub(crate) fn scrub(log: &mut Maintenance<'_>, pace: Pace<'_>) -> Result<ScrubStats> {
-    log.kept.lock().clear();
-    let mut progress = Progress::default();
-    recheck_all_quarantined(log, &mut progress.scrubbed)?;
+/// Index errors; `Unavailable` if this thread's work is canceled. Disk read errors are counted as damage
+/// instead.
+pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result<ScrubStats> {
+    log.skipped_segments.lock().clear();
+    let mut progress = ScrubProgress::default();
+    recheck_all_quarantined(log, &mut progress.stats)?;
     let end = log.end();
     for number in log.segments.numbers().into_iter().filter(|number| *number <= end.segment()) {
-        // `larder copy verify` reads what only the copy has.
-        if log.segments.reaches(number, number) && !log.segments.lacks_head(number) {
-            if log.segments.removable_before().is_some() && !has_intact_head(log, number, end)? {
-                tracing::warn!(segment = number, "damaged segment read from the copy");
+        // Skip fully offloaded segments. `larder backup verify` checks the data that exists only in the
+        // backup.
+        if log.segments.contains_range(number, number) && !log.segments.is_meta_missing(number) {
+            if log.segments.removable_before().is_some() && !is_meta_intact(log, number, end)? {
+                tracing::warn!(segment = number, "damaged segment read from the backup");
                 log.segments.repair(number)?;
             }
-            scrub_segment(log, number, end, &mut progress, pace)?;
+            scrub_segment(log, number, end, &mut progress, throttle)?;
         }
     }
-    let Progress { mut scrubbed, mut unread } = progress;
+    let ScrubProgress { mut stats, mut damaged_ranges } = progress;
     let missing = log.segments.missing();
-    unread.extend(
+    damaged_ranges.extend(
         missing.iter().map(|number| LogPosition::new(*number, 0)..LogPosition::new(*number, u32::MAX)),
     );
-    if !unread.is_empty() {
-        scrub_unread(log, &unread, &mut scrubbed, pace)?;
+    if !damaged_ranges.is_empty() {
+        scrub_damaged_ranges(log, &damaged_ranges, &mut stats, throttle)?;
     }
-    let damaged = scrubbed.damaged_records + missing.len() as u64;
+    let damaged = stats.damaged_records + missing.len() as u64;
     if damaged > 0
-        && let Err(error) = log.reappend_lost(&mut scrubbed)
+        && let Err(error) = log.reappend_lost(&mut stats)
     {
-        tracing::error!(%error, "cannot append damaged log records again");
-        scrubbed.lost = scrubbed.lost.max(damaged);
+        tracing::error!(%error, "cannot recover damaged log records");
+        stats.lost = stats.lost.max(damaged);
     }
-    let is_whole = scrubbed.damaged.is_empty() && scrubbed.unreadable == 0 && scrubbed.lost == 0;
-    if is_whole && !missing.is_empty() {
-        // Nothing needs them. In a copy, the list may be older than the segments.
-        log.segments.give_up_missing()?;
+    let is_intact = stats.damaged.is_empty() && stats.unreadable == 0 && stats.lost == 0;
+    if is_intact && !missing.is_empty() {
+        // Nothing needs the missing segments, so forget them. This can happen in a copied data directory,
+        // where the segment list may be older than the segments.
+        log.segments.forget_missing()?;
     }
-    scrubbed.missing_segments = log.segments.describe_missing();
-    Ok(scrubbed)
+    stats.missing_segments = log.segments.describe_missing();
+    Ok(stats)
 }
 
-/// Stores quarantined chunks again that are readable now, for instance after a bad cable or memory module
-/// was replaced. The others are still damaged.
-fn recheck_all_quarantined(log: &Maintenance<'_>, scrubbed: &mut ScrubStats) -> Result<()> {
-    log.each_chunk(QUARANTINED, |(id, ..)| {
+/// Restores quarantined chunks that have become readable, for example after a bad cable or memory module was
+/// replaced. The rest are reported as damaged.
+fn recheck_all_quarantined(log: &Maintenance<'_>, stats: &mut ScrubStats) -> Result<()> {
+    log.for_each_chunk(QUARANTINED, |(id, ..)| {
         if let Some(location) = log.quarantined_at(&id)? {
             log.recheck_quarantined(&id, location)?;
         }
         if log.slot(&slot::chunk_key(&id))?.is_none() {
-            scrubbed.damaged.push(id);
+            stats.damaged.push(id);
         }
         Ok(())
     })
 }
 
 /// Returns true if the headers and the META records of segment `number` are intact.
-fn has_intact_head(log: &Maintenance<'_>, number: u32, end: LogPosition) -> Result<bool> {
+fn is_meta_intact(log: &Maintenance<'_>, number: u32, end: LogPosition) -> Result<bool> {
     let mut records = RecordReader::open(log.segments, LogPosition::first_in(number)..end)?;
     Ok(records.is_intact(None, |header| header.kind == RecordKind::Meta))
 }
@@ -88,10 +90,10 @@ fn scrub_segment(
     log: &mut Maintenance<'_>,
     number: u32,
     end: LogPosition,
-    progress: &mut Progress,
-    pace: Pace<'_>,
+    progress: &mut ScrubProgress,
+    throttle: Throttle<'_>,
 ) -> Result<()> {
-    let Progress { scrubbed, unread } = progress;
+    let ScrubProgress { stats, damaged_ranges } = progress;
     let begin = LogPosition::first_in(number);
     let mut records = RecordReader::open(log.segments, begin..end)?;
     while !records.at_end() && records.position() < end {
@@ -100,30 +102,30 @@ fn scrub_segment(
         // An unreadable block counts as damaged.
         let Some(header) = records.header().unwrap_or(None) else {
             if records.resync().is_err() {
-                records.give_up();
+                records.skip_to_end();
             }
-            scrubbed.damaged_records += 1;
-            unread.push(at..records.position());
+            stats.damaged_records += 1;
+            damaged_ranges.push(at..records.position());
             continue;
         };
         match header.kind {
-            RecordKind::Chunk if log.segments.is_evicted(at, header.stored_len) => {
+            RecordKind::Chunk if log.segments.is_offloaded(at, header.stored_len) => {
                 records.skip(&header);
                 continue;
             }
             RecordKind::Chunk if log.is_current(&header)? => {
-                check_chunk(log, &header.id, RecordLocation::from_header(&header), scrubbed)?;
+                check_chunk(log, &header.id, RecordLocation::from_header(&header), stats)?;
             }
             RecordKind::Meta => {
-                let whole = records.payload(&header).is_ok_and(|payload| payload.is_some());
-                scrubbed.damaged_records += u64::from(!whole);
+                let is_intact = records.payload(&header).is_ok_and(|payload| payload.is_some());
+                stats.damaged_records += u64::from(!is_intact);
             }
             RecordKind::Chunk | RecordKind::Commit => {}
         }
-        scrubbed.bytes += u64::from(header.record_bytes());
-        pace(header.record_bytes().into());
-        log.let_others_run();
-        if !log.segments.reaches(number, number) {
+        stats.bytes += u64::from(header.record_bytes());
+        throttle(header.record_bytes().into());
+        log.yield_lock();
+        if !log.segments.contains_range(number, number) {
             // The segment was compacted meanwhile. Returning closes its file, which frees the space.
             return Ok(());
         }
@@ -132,21 +134,21 @@ fn scrub_segment(
     Ok(())
 }
 
-/// Checks the chunks that the index locates in ranges that are damaged: quarantines those that cannot be
-/// read, and stores the others again.
-pub(crate) fn scrub_unread(
+/// Checks the chunks that the index places in damaged ranges. Unreadable chunks are quarantined, and the rest
+/// are stored again.
+pub(crate) fn scrub_damaged_ranges(
     log: &Maintenance<'_>,
-    unread: &[Range<LogPosition>],
-    scrubbed: &mut ScrubStats,
-    pace: Pace<'_>,
+    damaged_ranges: &[Range<LogPosition>],
+    stats: &mut ScrubStats,
+    throttle: Throttle<'_>,
 ) -> Result<()> {
-    log.each_chunk(CHUNK, |(id, _, slot)| {
+    log.for_each_chunk(CHUNK, |(id, _, slot)| {
         let Slot::Chunk(location) = Slot::decode(&slot)? else { return Ok(()) };
-        if unread.iter().any(|range| range.contains(&location.position)) {
-            if check_chunk(log, &id, location, scrubbed)? {
-                log.store_again(&id, location)?;
+        if damaged_ranges.iter().any(|range| range.contains(&location.position)) {
+            if check_chunk(log, &id, location, stats)? {
+                log.rewrite_chunk(&id, location)?;
             }
-            pace(location.stored_len.into());
+            throttle(location.stored_len.into());
         }
         Ok(())
     })
@@ -157,28 +159,28 @@ fn check_chunk(
     log: &Maintenance<'_>,
     id: &ChunkId,
     location: RecordLocation,
-    scrubbed: &mut ScrubStats,
+    stats: &mut ScrubStats,
 ) -> Result<bool> {
     match log.read_chunk(id, location) {
         Ok(_) => {
-            scrubbed.chunks += 1;
+            stats.chunks += 1;
             return Ok(true);
         }
-        Err(error) if is_of_the_disk(&error) => {
+        Err(error) if is_data_error(&error) => {
             if log.quarantine(id, location, &error)? {
-                scrubbed.damaged.push(*id);
+                stats.damaged.push(*id);
             }
         }
         Err(error) => {
             tracing::warn!(chunk = %id, %error, "cannot check chunk");
-            scrubbed.unreadable += 1;
+            stats.unreadable += 1;
         }
     }
     Ok(false)
 }
 
-/// Returns true if reading failed because of the data on the disk. A lack of file descriptors or memory
-/// proves nothing about the chunk.
-fn is_of_the_disk(error: &Error) -> bool {
+/// Returns true if a read failed because of the data on disk. Running out of file descriptors or memory says
+/// nothing about the chunk.
+fn is_data_error(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound) || error.errno() == Some(libc::EIO)
 }

@@ -1,11 +1,12 @@
-//! Holes: ranges of the log that are damaged or unreadable.
+//! Tracks holes, meaning damaged or unreadable ranges of the log. They are unrelated to the sparse file holes
+//! that offloading makes.
 //!
-//! An index that was built from a log with holes may lack names and chunks. So garbage collection never
-//! relies on it, and it does not replace a usable index. If the current index was built before the damage,
-//! scrub compares it with the log and appends the missing edits again. Then each hole gets a key, which
-//! records that nothing is missing because of it. The key is stored in the log itself:
+//! An index built from a log with holes may lack names and chunks, so garbage collection never relies on it,
+//! and it never replaces a usable index. If the current index predates the damage, a scrub compares it with
+//! the log and appends the missing edits again. Each hole is then recorded as harmless under the following
+//! key, which is stored in the log itself:
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 1 | `h` |
 //! | 1 | 8 | start of the hole: segment number and offset, big endian |
@@ -17,14 +18,13 @@ use crate::log::engine::Engine;
 use larder_core::{Error, Result};
 
 /// The first byte of the keys of holes.
-const HOLE: u8 = b'h';
+const HOLE_PREFIX: u8 = b'h';
 
-/// Returns the holes that may have contained something that is now missing. `is_there` returns true if the
-/// index has a key.
-pub(crate) fn unknown(mut holes: Vec<Hole>, is_there: impl Fn(&[u8]) -> Result<bool>) -> Result<Vec<Hole>> {
+/// Returns the holes that have not been recorded as harmless. `has_key` checks whether the index has a key.
+pub(crate) fn unresolved(mut holes: Vec<Hole>, has_key: impl Fn(&[u8]) -> Result<bool>) -> Result<Vec<Hole>> {
     let mut outcome = Ok(());
-    holes.retain(|hole| match is_there(&key(hole)) {
-        Ok(there) => !there,
+    holes.retain(|hole| match has_key(&key(hole)) {
+        Ok(is_harmless) => !is_harmless,
         Err(error) => {
             outcome = Err(error);
             true
@@ -44,7 +44,7 @@ pub(crate) fn describe(holes: &[Hole]) -> Option<String> {
 }
 
 fn key(hole: &Hole) -> Vec<u8> {
-    [&[HOLE][..], &hole.start.0.to_be_bytes(), &hole.end.0.to_be_bytes()].concat()
+    [&[HOLE_PREFIX][..], &hole.start.0.to_be_bytes(), &hole.end.0.to_be_bytes()].concat()
 }
 
 impl Engine {
@@ -53,10 +53,11 @@ impl Engine {
     /// # Errors
     /// `Corrupt` if it was built from a log with holes.
     pub(crate) fn check_complete(&self) -> Result<()> {
-        let Some(holes) = &self.work.lock().incomplete else { return Ok(()) };
+        let Some(holes) = &self.checkpointer.lock().log_gaps else { return Ok(()) };
         Err(Error::corrupt(format!(
-            "the log is damaged ({holes}) and the index lacks the damaged records: nothing is deleted until \
-             a start can read them, or `larder admin rebuild --accept-loss` gives them up"
+            "the log is damaged ({holes}) and the index is missing the damaged records: nothing is \
+             deleted until they can be read at a restart, or you discard them with `larder admin rebuild \
+             --accept-loss`"
         )))
     }
 
@@ -65,14 +66,14 @@ impl Engine {
     /// # Errors
     /// `Unavailable` until it is rebuilt.
     pub(crate) fn check_index(&self) -> Result<()> {
-        let is_lost = self.work.lock().index_lost;
+        let is_lost = self.checkpointer.lock().index_lost;
         if is_lost { Err(Error::unavailable("the index is being rebuilt")) } else { Ok(()) }
     }
 
-    /// Records in the log that nothing is missing because of `holes`.
+    /// Records in the log that `holes` caused no data loss.
     ///
     /// # Errors
-    /// `NoSpace` and other errors of the disk.
+    /// `NoSpace` and other disk errors.
     pub(crate) fn record_harmless_holes(&self, holes: &[Hole]) -> Result<()> {
         if holes.is_empty() {
             return Ok(());
@@ -88,7 +89,7 @@ mod tests {
     use crate::log::format::position::LogPosition;
 
     #[test]
-    fn key_is_golden() {
+    fn key_encoding_is_stable() {
         let hole = LogPosition::new(2, 64)..LogPosition::new(2, 0x0105);
         assert_eq!(key(&hole), *b"h\0\0\0\x02\0\0\0\x40\0\0\0\x02\0\0\x01\x05");
     }

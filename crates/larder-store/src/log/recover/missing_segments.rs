@@ -1,5 +1,5 @@
-//! Finds out that segments of the log are missing, before anything is written. A store that needs them is not
-//! opened. A user who cannot get them back deletes the superblock, and the next start opens what is left.
+//! Detects missing log segments before anything is written. A store that needs them refuses to open. If they
+//! cannot be recovered, the user deletes the superblock, and the next startup opens what is left.
 
 use crate::log::disk::Disk;
 use crate::log::format::position::LogPosition;
@@ -9,74 +9,77 @@ use crate::log::record_reader::RecordReader;
 use crate::log::segments::{self, Segments};
 use larder_core::{Error, Result};
 
-/// Checks that the log has the segments that a start needs. New records must not take the positions of
-/// missing ones, and a new index must not lack their content. With a usable index, a segment in the middle of
-/// the log may be missing: everything else is available.
+/// Checks that the log has the segments needed for startup. New records must not reuse the positions of
+/// missing records, and a new index must not be built without them. If the index is usable, a missing segment
+/// in the middle of the log is tolerated, because everything else is still available.
 ///
 /// # Errors
-/// `Corrupt` if segments are missing, and errors of the disk.
+/// `Corrupt` if segments are missing; disk errors.
 pub(super) fn check(disk: &Disk, segments: &Segments, superblock: &Superblock, is_cache: bool) -> Result<()> {
-    if let Some(end) = early_end(segments, superblock)? {
+    if let Some(end) = describe_early_end(segments, superblock)? {
         let log = segments::FOLDER;
         let checkpoint = superblock.checkpoint;
-        let fault = format!("{log} {end}, but {} expects a log up to {checkpoint}", superblock::NAME);
-        return Err(error(disk, fault, is_cache));
+        let problem = format!("{log} {end}, but {} expects a log up to {checkpoint}", superblock::FILE_NAME);
+        return Err(missing_segments_error(disk, problem, is_cache));
     }
-    let Some(fault) = segments.describe_missing() else { return Ok(()) };
+    let Some(problem) = segments.describe_missing() else { return Ok(()) };
     let is_end_missing = segments.missing().last() > segments.numbers().last();
     if is_end_missing || superblock.index == IndexState::Lost {
-        return Err(error(disk, fault, is_cache));
+        return Err(missing_segments_error(disk, problem, is_cache));
     }
-    tracing::error!(%fault, "segments missing; run `larder admin scrub`");
+    tracing::error!(%problem, "segments missing; run `larder admin scrub`");
     Ok(())
 }
 
-/// Returns how the log ends if that is before the position up to which the index is complete. Then segments
-/// are missing, perhaps because a file system is not mounted.
-fn early_end(segments: &Segments, superblock: &Superblock) -> Result<Option<String>> {
+/// If the log ends before the checkpoint, describes where it ends. This means that segments are missing,
+/// perhaps because a file system is not mounted.
+fn describe_early_end(segments: &Segments, superblock: &Superblock) -> Result<Option<String>> {
     let checkpoint = superblock.checkpoint;
     Ok(match segments.numbers().last() {
         Some(last) => {
-            let reach = end_of_records(segments, *last, checkpoint)?;
-            // The checkpoint may be at the start of a segment that was not created yet. The superblock does
-            // not contain the end of the previous segment.
-            let is_whole = reach >= checkpoint || checkpoint.offset() == HEADER_BYTES as u32;
-            (!is_whole).then(|| format!("ends at {reach}"))
+            let log_end = end_of_records(segments, *last, checkpoint)?;
+            // The checkpoint may be at the start of a segment that has not been created yet. Accept that
+            // case, because the superblock does not record where the previous segment should end.
+            let is_complete = log_end >= checkpoint || checkpoint.offset() == HEADER_BYTES as u32;
+            (!is_complete).then(|| format!("ends at {log_end}"))
         }
-        // The first start was interrupted. Later ones find at least the last segment, which is never deleted.
+        // An empty log is valid only if the first startup was interrupted. After that, the last segment
+        // always exists.
         None => (superblock.generation > 0).then(|| "is empty".to_owned()),
     })
 }
 
-/// Returns the error for a store without some of its segments. `fault` says which files show that.
-pub(super) fn error(disk: &Disk, fault: String, is_cache: bool) -> Error {
+/// Returns the error for a store with missing segments. `problem` describes the evidence.
+pub(super) fn missing_segments_error(disk: &Disk, problem: String, is_cache: bool) -> Error {
     let root = disk.root().display();
-    let superblock = superblock::NAME;
-    let way_on = if is_cache {
-        // The rest of a mirror would never learn what it lacks.
+    let superblock = superblock::FILE_NAME;
+    let fallback = if is_cache {
+        // A mirror that opened only what is left would never find out what it is missing, so a cache has to
+        // start over.
         let log = segments::FOLDER;
         format!(
-            "delete {superblock} and {log} in {root} to start again with the data of the server, without \
-             local changes that were not sent"
+            "delete {superblock} and {log} in {root} to start over from the server's data, losing any \
+             unsent local changes"
         )
     } else {
         format!("delete {root}/{superblock} to open what is left")
     };
-    Error::corrupt(fault).advise(format!(
-        "put the missing segments back, for example from a backup, or mount their file system; if they are \
-         lost for good, {way_on}"
+    Error::corrupt(problem).with_hint(format!(
+        "put the missing segments back, for example from a backup, or mount their file system; if they \
+         are permanently lost, {fallback}"
     ))
 }
 
-/// Returns the end of segment `last`. If its records do not reach `checkpoint`, returns where they end: it
-/// may be an older copy, with zeros behind them.
+/// Returns the end of segment `last`, or the end of its records if they stop before `checkpoint`. The latter
+/// happens if the file is an older copy that ends in zero padding.
 fn end_of_records(segments: &Segments, last: u32, checkpoint: LogPosition) -> Result<LogPosition> {
     let file = segments.file(last)?;
     let end = LogPosition(LogPosition::new(last, 0).0 + file.len()?);
     if last != checkpoint.segment() || end <= checkpoint {
         return Ok(end);
     }
-    // The last record before the checkpoint. Only a chunk can end with that many zeros.
+    // As a quick test for padding, check the bytes just before the checkpoint. Only padding or a chunk record
+    // can end in that many zeros, so scan the records only if they are all zero.
     let before = u64::from(checkpoint.offset()).saturating_sub(HEADER_BYTES as u64);
     if !file.read_at(before, HEADER_BYTES).is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0)) {
         return Ok(end);

@@ -2,52 +2,54 @@
 //! complete. When a store is opened, `recover/mod.rs` replaces an unusable index instead.
 
 use super::holes;
-use super::replay::{DamagePolicy, Hole, IndexBuilder, LogPart};
+use super::replay::{DamagePolicy, Hole, IndexBuilder, LogRange};
 use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
 use crate::log::format::superblock::IndexState;
 use crate::log::index::{self, Index};
-use crate::log::tables::Memtable;
+use crate::log::memtable::Memtable;
 use larder_core::{Error, ErrorKind, Result};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Engine {
-    /// Rebuilds the index for the checkpointer. It does not wait for other maintenance, which may be
-    /// waiting for the checkpointer.
+    /// Rebuilds the index on the checkpointer thread. Does not wait for other maintenance, which may itself
+    /// be waiting for the checkpointer.
     ///
     /// # Errors
-    /// `Unavailable` while other maintenance runs, and errors of [`Engine::rebuild_now`].
-    pub(crate) fn rebuild_if_free(&self) -> Result<()> {
+    /// `Unavailable` while other maintenance is running; any error from [`Engine::rebuild_now`].
+    pub(crate) fn try_rebuild(&self) -> Result<()> {
         let maintenance_guard = self.maintenance.try_lock();
         let outcome = match maintenance_guard {
             Some(_) => self.rebuild_now(false).map(drop),
-            None => Err(Error::unavailable("the index is rebuilt after the running maintenance")),
+            None => {
+                Err(Error::unavailable("the index will be rebuilt once the running maintenance finishes"))
+            }
         };
         if let Err(error) = &outcome {
-            let mut work = self.work.lock();
-            work.tried += 1;
-            // The next failed read requests a rebuild again, or the end of the other maintenance does, unless
-            // that has ended meanwhile.
-            let is_free = maintenance_guard.is_none() && !self.maintenance.is_locked();
-            work.rebuild = work.index_lost && is_free;
-            work.wanted |= work.rebuild;
-            work.failed = Some(Error::new(error.kind(), error.to_string()));
-            self.work_changed.notify_all();
+            let mut checkpointer = self.checkpointer.lock();
+            checkpointer.attempts += 1;
+            // The next failed read or the end of the other maintenance will request a rebuild again. If that
+            // maintenance has already finished, request it here.
+            let other_maintenance_finished = maintenance_guard.is_none() && !self.maintenance.is_locked();
+            checkpointer.rebuild_requested = checkpointer.index_lost && other_maintenance_finished;
+            checkpointer.checkpoint_requested |= checkpointer.rebuild_requested;
+            checkpointer.last_error = Some(Error::new(error.kind(), error.to_string()));
+            self.checkpointer_changed.notify_all();
         }
         outcome
     }
 
-    /// Rebuilds the index. The caller excludes other maintenance. Returns the holes of the log.
+    /// Rebuilds the index and returns the holes in the log. The caller must hold the maintenance lock.
     pub(crate) fn rebuild_now(&self, accept_loss: bool) -> Result<Vec<Hole>> {
-        // Held to the end, so that no checkpoint starts.
+        // Hold the superblock lock for the whole rebuild, so that no checkpoint starts.
         let mut superblock = self.superblock.lock();
         let end = self.appender.end();
         self.appender.wait_durable(end)?;
-        let usable = !self.work.lock().index_lost;
+        let is_old_index_usable = !self.checkpointer.lock().index_lost;
         let mut next = *superblock;
-        if !usable {
+        if !is_old_index_usable {
             superblock.index = IndexState::Lost;
             self.replace_superblock(&superblock)?;
         }
@@ -56,55 +58,56 @@ impl Engine {
         }
         next.generation += 1;
         next.checkpoint = end;
-        let fresh = self.create_index()?;
-        let damage = if accept_loss { DamagePolicy::Skipped } else { DamagePolicy::SkippedIfRead };
-        let made = self.refill(&fresh, self.segments.first_record()..end, damage).and_then(|holes| {
-            let incomplete = holes::describe(&holes).filter(|_| !accept_loss);
-            match &incomplete {
-                Some(holes) if usable => {
-                    // A scrub could not help.
-                    self.check_complete()?;
-                    return Err(refused(holes));
+        let new_index = self.create_index()?;
+        let damage_policy = if accept_loss { DamagePolicy::Skip } else { DamagePolicy::SkipIfReadable };
+        let built =
+            self.fill_index(&new_index, self.segments.first_record()..end, damage_policy).and_then(|holes| {
+                let incomplete = holes::describe(&holes).filter(|_| !accept_loss);
+                match &incomplete {
+                    Some(holes) if is_old_index_usable => {
+                        // If the current index is incomplete too, report that instead, because a scrub could not
+                        // help.
+                        self.check_complete()?;
+                        return Err(damaged_log_error(holes));
+                    }
+                    Some(holes) => {
+                        tracing::error!(%holes, "index is missing damaged log records")
+                    }
+                    None => {}
                 }
-                Some(holes) => {
-                    tracing::error!(%holes, "index lacks damaged log records")
+                if incomplete.is_none() {
+                    new_index.write(&Memtable::default(), Some(end))?;
                 }
-                None => {}
-            }
-            if incomplete.is_none() {
-                fresh.write(&Memtable::default(), Some(end))?;
-            }
-            next.index = if incomplete.is_some() { IndexState::Lost } else { IndexState::Usable };
-            self.replace_superblock(&next)?;
-            Ok((holes, incomplete))
-        });
-        let (holes, incomplete) = match made {
-            Ok(made) => made,
+                next.index = if incomplete.is_some() { IndexState::Lost } else { IndexState::Usable };
+                self.replace_superblock(&next)?;
+                Ok((holes, incomplete))
+            });
+        let (holes, incomplete) = match built {
+            Ok(built) => built,
             Err(error) => {
-                fresh.discard();
+                new_index.discard();
                 return Err(error);
             }
         };
         *superblock = next;
-        self.exchange_index(fresh);
-        let mut work = self.work.lock();
-        work.tried += 1;
-        work.rebuild = false;
-        work.index_lost = false;
-        work.incomplete = incomplete;
-        work.failed = None;
-        work.checkpoint = end;
-        self.work_changed.notify_all();
+        self.swap_index(new_index);
+        let mut checkpointer = self.checkpointer.lock();
+        checkpointer.attempts += 1;
+        checkpointer.rebuild_requested = false;
+        checkpointer.index_lost = false;
+        checkpointer.log_gaps = incomplete;
+        checkpointer.last_error = None;
+        checkpointer.checkpoint = end;
+        self.checkpointer_changed.notify_all();
         Ok(holes)
     }
 
     /// Checks that no segment is missing.
     fn check_segments(&self) -> Result<()> {
-        let Some(fault) = self.segments.describe_missing() else { return Ok(()) };
-        let advice = "put the missing segments back and start the server or the mount again; if they are \
-                      lost for good, run `larder admin rebuild --accept-loss`, which keeps what the index \
-                      has";
-        Err(Error::corrupt(format!("{fault}, so a new index would be incomplete")).advise(advice))
+        let Some(problem) = self.segments.describe_missing() else { return Ok(()) };
+        let hint = "put the missing segments back and restart the server or mount; if they are permanently lost, \
+             run `larder admin rebuild --accept-loss`, which keeps the data in the index";
+        Err(Error::corrupt(format!("{problem}, so a new index would be incomplete")).with_hint(hint))
     }
 
     /// Creates an empty index beside the current one.
@@ -117,43 +120,44 @@ impl Engine {
         Index::create_successor(&self.disk.path(index::FOLDER), self.settings.index_cache_bytes)
     }
 
-    /// If an error of the index means that it is damaged, records that and requests a rebuild.
-    pub(crate) fn index_failed(&self, error: &Error) {
+    /// If `error` indicates index damage, marks the index as lost and requests a rebuild.
+    pub(crate) fn report_index_error(&self, error: &Error) {
         if error.kind() != ErrorKind::Corrupt {
             return;
         }
-        let mut work = self.work.lock();
-        work.index_lost = true;
-        if !work.rebuild {
+        let mut checkpointer = self.checkpointer.lock();
+        checkpointer.index_lost = true;
+        if !checkpointer.rebuild_requested {
             tracing::error!(%error, "index failed; rebuilding it");
-            work.rebuild = true;
-            work.wanted = true;
-            self.work_changed.notify_all();
+            checkpointer.rebuild_requested = true;
+            checkpointer.checkpoint_requested = true;
+            self.checkpointer_changed.notify_all();
         }
     }
 
-    /// Fills `fresh` from the log in `span`. Returns the holes whose content it may lack.
-    pub(crate) fn refill(
+    /// Fills `new_index` from the log in `span`. Returns the holes whose content it may lack.
+    pub(crate) fn fill_index(
         &self,
-        fresh: &Index,
+        new_index: &Index,
         span: Range<LogPosition>,
-        damage: DamagePolicy,
+        damage_policy: DamagePolicy,
     ) -> Result<Vec<Hole>> {
-        let mut builder = IndexBuilder::new(fresh, false);
-        builder.spill_at = Some(self.settings.memtable_bytes);
-        let end_min = span.end;
-        let log = LogPart { segments: &self.segments, codec: &self.codec, span, end_min };
-        let replayed = log.replay(|_| damage, |found| builder.take(found))?;
-        self.quarantined.fetch_or(builder.quarantined, Ordering::AcqRel);
-        fresh.write(&builder.table, None)?;
-        holes::unknown(replayed.holes, |key| fresh.get(key).map(|slot| slot.is_some()))
+        let mut builder = IndexBuilder::new(new_index, false);
+        builder.spill_threshold_bytes = Some(self.settings.memtable_bytes);
+        let earliest_end = span.end;
+        let log = LogRange { segments: &self.segments, codec: &self.codec, span, earliest_end };
+        let replayed = log.replay(|_| damage_policy, |found| builder.add(found))?;
+        self.has_quarantined.fetch_or(builder.has_quarantined, Ordering::AcqRel);
+        new_index.write(&builder.table, None)?;
+        holes::unresolved(replayed.holes, |key| new_index.get(key).map(|slot| slot.is_some()))
     }
 
-    fn exchange_index(&self, fresh: Index) {
+    fn swap_index(&self, new_index: Index) {
         let mut tables = self.tables.write();
-        // The new index contains the frozen table, which ends before the log position that it was built to.
+        // The new index already contains the frozen memtable, because it was built up to a later log
+        // position.
         tables.frozen = None;
-        let old = self.index.write().replace(Arc::new(fresh));
+        let old = self.index.write().replace(Arc::new(new_index));
         drop(tables);
         if let Some(old) = old {
             old.discard();
@@ -161,9 +165,9 @@ impl Engine {
     }
 }
 
-fn refused(holes: &str) -> Error {
+fn damaged_log_error(holes: &str) -> Error {
     Error::corrupt(format!(
-        "the log is damaged ({holes}), but the index may have the damaged records: run \
-         `larder admin scrub` to append them again"
+        "the log is damaged ({holes}), but the index may still have the damaged records: run `larder \
+         admin scrub` to recover them"
     ))
 }

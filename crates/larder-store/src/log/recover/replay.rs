@@ -6,26 +6,27 @@ use crate::log::format::position::LogPosition;
 use crate::log::format::record::{Header, RecordKind, meta_version};
 use crate::log::format::superblock::Version;
 use crate::log::index::Index;
+use crate::log::memtable::Memtable;
 use crate::log::record_reader::RecordReader;
 use crate::log::segments::Segments;
 use crate::log::slot::{self, RecordLocation};
-use crate::log::tables::Memtable;
 use larder_core::{Error, Result};
 use std::ops::Range;
 
-/// The treatment of a damaged record by a replay.
+/// How replay handles a damaged record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DamagePolicy {
-    /// The log ends there: power was lost, and everything after it was never acknowledged. Chunk bodies are
-    /// verified, too.
-    Ends,
-    /// Skips to the next valid header, because only stored data that became damaged can be missing.
-    Skipped,
-    /// Like `Skipped`, but a read error of the disk is returned, because a later attempt may succeed.
-    SkippedIfRead,
+    /// Treat it as the end of the log. Power was lost, and nothing after this point was acknowledged. Chunk
+    /// bodies are verified too.
+    Truncate,
+    /// Skip to the next valid header. No writes were lost, so the damage must be corruption of stored data.
+    Skip,
+    /// Like `Skip`, but a read error of the disk is returned, because a later attempt may succeed.
+    SkipIfReadable,
 }
 
-/// A damaged range of the log, up to the next valid record. A hole that has grown counts as a new one.
+/// A damaged range of the log, up to the next valid record. Holes are identified by their exact range, so a
+/// hole that has grown counts as a new hole.
 pub(crate) type Hole = Range<LogPosition>;
 
 /// An edit that replay found.
@@ -38,22 +39,22 @@ pub(crate) struct ReplayedEdit {
 
 /// The result of a replay, besides the edits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Replayed {
+pub(crate) struct ReplayOutcome {
     /// Position after the last valid record.
     pub end: LogPosition,
-    /// Position from which on the log has only zeros, or [`LogPosition::MAX`].
+    /// The position from which the log contains only zeros, or [`LogPosition::MAX`].
     pub zeros_from: LogPosition,
     /// True if anything was skipped or cut off.
     pub damaged: bool,
     /// The skipped ranges.
     pub holes: Vec<Hole>,
     /// Position of the last range that was skipped because the disk could not read it.
-    pub unread: LogPosition,
+    pub last_unreadable: LogPosition,
     /// Number of CHUNK records.
     pub chunks: u64,
     /// Number of complete batches.
     pub batches: u64,
-    /// The latest format of a META record.
+    /// The highest format version of any META record.
     pub version: Version,
 }
 
@@ -61,13 +62,13 @@ struct Replay<'a, F> {
     codec: &'a Codec,
     sink: F,
     pending: Vec<(Header, Vec<u8>)>,
-    replayed: Replayed,
-    to: LogPosition,
-    end_min: LogPosition,
+    outcome: ReplayOutcome,
+    span_end: LogPosition,
+    earliest_end: LogPosition,
 }
 
 /// A part of the log.
-pub(crate) struct LogPart<'a> {
+pub(crate) struct LogRange<'a> {
     /// The segments of the log.
     pub segments: &'a Segments,
     /// Decodes their records.
@@ -76,85 +77,86 @@ pub(crate) struct LogPart<'a> {
     pub span: Range<LogPosition>,
     /// The earliest position at which the log may end. From there on, the last record may be incomplete, and
     /// zeros up to the end of the segment are not damage.
-    pub end_min: LogPosition,
+    pub earliest_end: LogPosition,
 }
 
-impl LogPart<'_> {
+impl LogRange<'_> {
     /// Replays this part. Passes each chunk and each edit of a complete batch to `sink`, in order.
-    /// `damage_at` decides how to treat a damaged record at a position.
+    /// `policy_at` decides how to treat a damaged record at a position.
     ///
     /// # Errors
     /// Returns errors of `sink` and of the disk, and `Corrupt` if an intact record cannot be decoded.
     pub(crate) fn replay(
         self,
-        damage_at: impl Fn(LogPosition) -> DamagePolicy,
+        policy_at: impl Fn(LogPosition) -> DamagePolicy,
         sink: impl FnMut(ReplayedEdit) -> Result<()>,
-    ) -> Result<Replayed> {
-        let Self { segments, codec, span: Range { start: from, end: to }, end_min } = self;
-        let replayed = Replayed { end: from, zeros_from: LogPosition::MAX, ..Replayed::default() };
-        let mut replay = Replay { codec, sink, pending: Vec::new(), replayed, to, end_min };
-        let wanted = from.segment()..=to.segment();
+    ) -> Result<ReplayOutcome> {
+        let Self { segments, codec, span: Range { start: from, end: span_end }, earliest_end } = self;
+        let outcome = ReplayOutcome { end: from, zeros_from: LogPosition::MAX, ..ReplayOutcome::default() };
+        let mut replay = Replay { codec, sink, pending: Vec::new(), outcome, span_end, earliest_end };
+        let wanted = from.segment()..=span_end.segment();
         let mut reached = from;
         for number in segments.numbers().into_iter().filter(|n| wanted.contains(n)) {
-            if number > from.segment() && ends_before(segments, number, reached, &damage_at)? {
-                replay.replayed.damaged = true;
+            if number > from.segment() && ends_before(segments, number, reached, &policy_at)? {
+                replay.outcome.damaged = true;
                 break;
             }
-            let mut records = RecordReader::open(segments, from.max(LogPosition::first_in(number))..to)?;
-            if replay.segment(&mut records, &damage_at)? {
+            let mut records =
+                RecordReader::open(segments, from.max(LogPosition::first_in(number))..span_end)?;
+            if replay.replay_segment(&mut records, &policy_at)? {
                 break;
             }
             reached = records.position();
         }
-        Ok(replay.replayed)
+        Ok(replay.outcome)
     }
 }
 
-/// Returns true if the log, read up to `reached`, ends before segment `number`. A power cut may remove the
-/// end of the previous segment and leave a file that ends after an intact record.
+/// Returns true if the log, read up to `reached`, ends before segment `number`. A power loss can truncate the
+/// previous segment exactly at a record boundary, which leaves no other sign of damage.
 fn ends_before(
     segments: &Segments,
     number: u32,
     reached: LogPosition,
-    damage_at: &impl Fn(LogPosition) -> DamagePolicy,
+    policy_at: &impl Fn(LogPosition) -> DamagePolicy,
 ) -> Result<bool> {
-    let ends = |at: LogPosition| damage_at(at) == DamagePolicy::Ends;
+    let truncates = |at: LogPosition| policy_at(at) == DamagePolicy::Truncate;
     let begin = LogPosition::first_in(number);
-    if !ends(begin) {
+    if !truncates(begin) {
         return Ok(false);
     }
     let Some(predecessor_bytes) = segments.predecessor_bytes(number)? else { return Ok(true) };
     let end = LogPosition::new(number - 1, predecessor_bytes);
-    // Nothing before the checkpoint was lost. That part may have been compacted away.
-    Ok(predecessor_bytes > 0 && end > reached && ends(LogPosition(end.0 - 1)))
+    // Nothing before the checkpoint can have been lost, although it may have been compacted away.
+    Ok(predecessor_bytes > 0 && end > reached && truncates(LogPosition(end.0 - 1)))
 }
 
 impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
     /// Replays one segment. Returns true if the log ends in it.
-    fn segment(
+    fn replay_segment(
         &mut self,
         records: &mut RecordReader,
-        damage_at: &impl Fn(LogPosition) -> DamagePolicy,
+        policy_at: &impl Fn(LogPosition) -> DamagePolicy,
     ) -> Result<bool> {
         // A batch never spans two segments.
         self.pending.clear();
-        while !records.at_end() && records.position() < self.to {
+        while !records.at_end() && records.position() < self.span_end {
             let at = records.position();
-            let damage = damage_at(at);
-            let mut header = self.readable(records.header(), damage, at)?;
+            let policy = policy_at(at);
+            let mut header = self.skip_read_error(records.header(), policy, at)?;
             let mut payload = Vec::new();
             if let Some(found) = &header
                 && (found.kind == RecordKind::Meta
-                    || damage == DamagePolicy::Ends
-                    || at >= self.end_min && records.only_zeros_follow(found.end()))
+                    || policy == DamagePolicy::Truncate
+                    || at >= self.earliest_end && records.only_zeros_follow(found.end()))
             {
-                match self.readable(records.payload(found), damage, at)? {
+                match self.skip_read_error(records.payload(found), policy, at)? {
                     Some(bytes) => payload = bytes,
-                    None if damage == DamagePolicy::Ends => header = None,
-                    // The header is valid, so the next record follows it. The batch of this record is
-                    // incomplete.
+                    None if policy == DamagePolicy::Truncate => header = None,
+                    // Only the payload is damaged. The header is valid, so it shows where the next record
+                    // starts. The batch that this record belongs to is incomplete.
                     None => {
-                        self.skipped(at..found.end());
+                        self.record_hole(at..found.end());
                         records.skip(found);
                         continue;
                     }
@@ -162,57 +164,61 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
             }
             match header {
                 Some(header) => {
-                    self.record(header, payload)?;
+                    self.replay_record(header, payload)?;
                     records.skip(&header);
                 }
-                None if at >= self.end_min && records.only_zeros_follow(at) => {
-                    self.replayed.zeros_from = at;
+                None if at >= self.earliest_end && records.only_zeros_follow(at) => {
+                    self.outcome.zeros_from = at;
                     return Ok(false);
                 }
-                None if damage == DamagePolicy::Ends => {
-                    self.replayed.damaged = true;
+                None if policy == DamagePolicy::Truncate => {
+                    self.outcome.damaged = true;
                     return Ok(true);
                 }
                 None => {
                     if !records.resync()? {
-                        self.unreadable(Error::unavailable("blocks of the log cannot be read"), damage, at)?;
+                        self.handle_read_error(
+                            Error::unavailable("blocks of the log cannot be read"),
+                            policy,
+                            at,
+                        )?;
                     }
-                    self.skipped(at..records.position());
+                    self.record_hole(at..records.position());
                 }
             }
         }
         Ok(false)
     }
 
-    /// Returns `None` for data that cannot be read and may be skipped.
-    fn readable<T>(
+    /// Converts a read error to `None` if the damage policy allows skipping it.
+    fn skip_read_error<T>(
         &mut self,
-        outcome: Result<Option<T>>,
-        damage: DamagePolicy,
+        result: Result<Option<T>>,
+        policy: DamagePolicy,
         at: LogPosition,
     ) -> Result<Option<T>> {
-        outcome.or_else(|error| self.unreadable(error, damage, at).map(|()| None))
+        result.or_else(|error| self.handle_read_error(error, policy, at).map(|()| None))
     }
 
-    /// Records an unreadable block, which is then skipped like other damage. Returns the error if it should
-    /// be tried again later.
-    fn unreadable(&mut self, error: Error, damage: DamagePolicy, at: LogPosition) -> Result<()> {
-        if damage != DamagePolicy::Skipped {
+    /// Records an unreadable block so that it is skipped like other damage. Returns the error instead unless
+    /// the policy is `Skip`.
+    fn handle_read_error(&mut self, error: Error, policy: DamagePolicy, at: LogPosition) -> Result<()> {
+        if policy != DamagePolicy::Skip {
             return Err(error);
         }
-        tracing::warn!(%error, %at, "log unreadable; skipping a part");
-        self.replayed.unread = at;
+        tracing::warn!(%error, %at, "part of the log is unreadable; skipping it");
+        self.outcome.last_unreadable = at;
         Ok(())
     }
 
-    fn record(&mut self, header: Header, payload: Vec<u8>) -> Result<()> {
+    fn replay_record(&mut self, header: Header, payload: Vec<u8>) -> Result<()> {
         match header.kind {
             RecordKind::Chunk => {
                 self.pending.clear();
                 let slot = Some(RecordLocation::from_header(&header).chunk_slot());
                 (self.sink)(ReplayedEdit { key: slot::chunk_key(&header.id), slot })?;
-                self.replayed.chunks += 1;
-                self.replayed.end = header.end();
+                self.outcome.chunks += 1;
+                self.outcome.end = header.end();
             }
             RecordKind::Meta => self.pending.push((header, payload)),
             RecordKind::Commit => {
@@ -221,27 +227,27 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
                     crc32c::crc32c_append(crc, &part.0.payload_crc.to_le_bytes())
                 };
                 if parts.len() == header.raw_len as usize && parts.iter().fold(0, crc) == header.payload_crc {
-                    parts.into_iter().try_for_each(|(header, payload)| self.part(&header, payload))?;
-                    self.replayed.batches += 1;
+                    parts.into_iter().try_for_each(|(header, payload)| self.replay_meta(&header, payload))?;
+                    self.outcome.batches += 1;
                 } else {
-                    self.skipped(header.position..header.end());
+                    self.record_hole(header.position..header.end());
                 }
-                self.replayed.end = header.end();
+                self.outcome.end = header.end();
             }
         }
         Ok(())
     }
 
-    fn skipped(&mut self, hole: Hole) {
-        self.replayed.damaged = true;
-        self.replayed.holes.push(hole);
+    fn record_hole(&mut self, hole: Hole) {
+        self.outcome.damaged = true;
+        self.outcome.holes.push(hole);
     }
 
-    fn part(&mut self, header: &Header, payload: Vec<u8>) -> Result<()> {
-        self.replayed.version = self.replayed.version.max(meta_version(header.flags));
+    fn replay_meta(&mut self, header: &Header, payload: Vec<u8>) -> Result<()> {
+        self.outcome.version = self.outcome.version.max(meta_version(header.flags));
         let plain = self.codec.decode_meta(header.flags, header.raw_len, payload)?;
         for (key, value) in edits::decode(&plain)?.edits {
-            let slot = value.map(|value| self.codec.slot(header, value));
+            let slot = value.map(|value| self.codec.encode_slot(header, value));
             (self.sink)(ReplayedEdit { key: key.to_vec(), slot })?;
         }
         Ok(())
@@ -253,27 +259,27 @@ pub(crate) struct IndexBuilder<'a> {
     /// Edits that are not in the index yet.
     pub table: Memtable,
     /// Table size in bytes at which the table is moved into the index, or `None` if the index is in use.
-    pub spill_at: Option<usize>,
+    pub spill_threshold_bytes: Option<usize>,
     /// True if a chunk is or was quarantined.
-    pub quarantined: bool,
+    pub has_quarantined: bool,
     index: &'a Index,
 }
 
 impl<'a> IndexBuilder<'a> {
     /// Creates an empty table on top of `index`.
-    pub(crate) fn new(index: &'a Index, quarantined: bool) -> Self {
-        Self { table: Memtable::default(), spill_at: None, quarantined, index }
+    pub(crate) fn new(index: &'a Index, has_quarantined: bool) -> Self {
+        Self { table: Memtable::default(), spill_threshold_bytes: None, has_quarantined, index }
     }
 
     /// Adds an edit.
-    pub(crate) fn take(&mut self, found: ReplayedEdit) -> Result<()> {
-        self.quarantined |= found.key.first() == Some(&slot::QUARANTINED);
-        if self.quarantined && found.key.first() == Some(&slot::CHUNK) && found.slot.is_some() {
+    pub(crate) fn add(&mut self, edit: ReplayedEdit) -> Result<()> {
+        self.has_quarantined |= edit.key.first() == Some(&slot::QUARANTINED);
+        if self.has_quarantined && edit.key.first() == Some(&slot::CHUNK) && edit.slot.is_some() {
             // The chunk was put again after scrub had quarantined it.
-            self.table.set(slot::quarantine_key(&slot::chunk_of(&found.key)?), None);
+            self.table.set(slot::quarantine_key(&slot::parse_chunk_key(&edit.key)?), None);
         }
-        self.table.set(found.key, found.slot);
-        if self.spill_at.is_some_and(|limit| self.table.bytes() >= limit) {
+        self.table.set(edit.key, edit.slot);
+        if self.spill_threshold_bytes.is_some_and(|limit| self.table.bytes() >= limit) {
             self.index.write(&self.table, None)?;
             self.index.merge(|| false)?;
             self.table = Memtable::default();

@@ -1,15 +1,15 @@
-//! The list of the segments: a file that shows which ones are missing. The log alone does not, because a
-//! segment that was compacted is gone, too.
+//! The segment list, a file used to detect missing segments. The log alone cannot distinguish a lost segment
+//! from one that was compacted away.
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 8 | `LRDSLIST` |
-//! | 8 | 16 | id of the store |
-//! | 24 | 4 for each segment | numbers of the segments in ascending order, little endian |
-//! | at the end | 4 | CRC32C of all bytes before, little endian |
+//! | 8 | 16 | store id |
+//! | 24 | 4 per segment | segment numbers in ascending order, little endian |
+//! | at the end | 4 | CRC32C of all preceding bytes, little endian |
 //!
-//! A segment is added once it is durable, and removed before it is deleted. So whenever a crash happens, all
-//! segments in the list exist. The newest ones may not be in it yet.
+//! A segment is added after it is durable and removed before it is deleted, so every listed segment exists
+//! after a crash. The newest segments may not be listed yet.
 
 use crate::log::disk::Disk;
 use crate::log::format::record::Format;
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The name of the file.
-const NAME: &str = "segment-list";
+const FILE_NAME: &str = "segment-list";
 const MAGIC: [u8; 8] = *b"LRDSLIST";
 
 /// The list of the segments of a store.
@@ -26,7 +26,7 @@ pub(super) struct SegmentList {
     disk: Arc<Disk>,
     format: Format,
     numbers: BTreeSet<u32>,
-    /// False if the file may have other numbers. Without a file, the list is empty.
+    /// False if the file may differ from `numbers`. A missing file counts as an empty list.
     is_saved: bool,
 }
 
@@ -35,10 +35,10 @@ impl SegmentList {
     /// deleted since. A damaged or unreadable list counts as empty: it must not prevent a start.
     pub(super) fn open(disk: Arc<Disk>, format: Format, is_current: bool) -> Result<Self> {
         if !is_current {
-            disk.remove(NAME)?;
+            disk.remove(FILE_NAME)?;
             disk.sync_folder("")?;
         }
-        let found = match disk.read(NAME) {
+        let found = match disk.read(FILE_NAME) {
             Ok(None) => Some(BTreeSet::new()),
             found => found.ok().flatten().and_then(|bytes| decode(&bytes, format)),
         };
@@ -60,31 +60,31 @@ impl SegmentList {
         self.replace(all)
     }
 
-    /// Removes segments. After that, they may be deleted. If the disk is full, deletes the file: no list is
-    /// better than one with deleted segments.
+    /// Removes segments from the list, after which they may be deleted. If the disk is full, deletes the file
+    /// instead, because having no list is better than listing deleted segments.
     ///
     /// # Errors
-    /// Returns errors of the disk, except `NoSpace`. The file may then still have these segments.
-    pub(super) fn remove(&mut self, gone: &BTreeSet<u32>) -> Result<()> {
-        let kept = &self.numbers - gone;
+    /// Disk errors other than `NoSpace`. The file may then still list these segments.
+    pub(super) fn remove(&mut self, removed: &BTreeSet<u32>) -> Result<()> {
+        let kept = &self.numbers - removed;
         match self.replace(kept) {
             Err(error) if error.kind().is_full() => {
-                self.disk.remove(NAME)?;
+                self.disk.remove(FILE_NAME)?;
                 self.disk.sync_folder("")
             }
             replaced => replaced,
         }
     }
 
-    /// Writes the file only if it has, or may have, other numbers.
+    /// Writes the file, unless it is known to contain `numbers` already.
     fn replace(&mut self, numbers: BTreeSet<u32>) -> Result<()> {
         if self.is_saved && self.numbers == numbers {
             return Ok(());
         }
         self.numbers = numbers;
-        // A write that fails may have replaced the file or not.
+        // A failed write may or may not have replaced the file.
         self.is_saved = false;
-        self.disk.replace(NAME, &encode(&self.numbers, self.format))?;
+        self.disk.replace(FILE_NAME, &encode(&self.numbers, self.format))?;
         self.is_saved = true;
         Ok(())
     }
@@ -118,7 +118,7 @@ mod tests {
     const FORMAT: Format = Format { store_id: [7; 16] };
 
     #[test]
-    fn list_is_golden() {
+    fn list_encoding_is_stable() {
         let numbers = BTreeSet::from([1, 0x0203]);
         let bytes = encode(&numbers, FORMAT);
         assert_eq!(bytes[..24], *b"LRDSLIST\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07");
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn no_list_panics_even_with_a_right_sum() {
+    fn fuzzed_lists_with_valid_checksums_never_panic() {
         fuzz(&[encode(&BTreeSet::from([1, 2, 70]), FORMAT)], |bytes| {
             let content = &bytes[..bytes.len().saturating_sub(4)];
             let crc = crc32c::crc32c(content);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_disk_keeps_no_segment_in_the_list() {
+    fn removed_segments_are_unlisted_despite_disk_errors() {
         const ENOSPC: i32 = 28;
         const EIO: i32 = 5;
         let folder = tempfile::tempdir().expect("the temporary folder is created");
@@ -157,22 +157,22 @@ mod tests {
         assert!(open().numbers.is_empty());
         list.add([]).expect("the list is written again");
         assert_eq!(open().numbers, BTreeSet::from([1, 3]));
-        // The file is replaced, but its name is not durable.
+        // Fail the directory sync, so that the file is replaced but the rename is not durable.
         trace.fail(IoOperation::Sync, 1, 1, EIO);
         list.add([4]).expect_err("the folder is not synced");
-        trace.heal();
+        trace.clear_faults();
         assert_eq!(open().numbers, BTreeSet::from([1, 3, 4]));
         list.remove(&BTreeSet::from([4])).expect("the list is written");
         assert_eq!(open().numbers, BTreeSet::from([1, 3]));
     }
 
     #[test]
-    fn a_list_that_was_unreadable_names_no_deleted_segment() {
+    fn removal_rewrites_a_list_that_was_unreadable() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let disk = Arc::new(Disk::new(folder.path().to_owned(), None));
         let open = || SegmentList::open(disk.clone(), FORMAT, true).expect("the folder exists");
         open().add([1, 2, 3]).expect("the list is written");
-        let path = disk.path(NAME);
+        let path = disk.path(FILE_NAME);
         let aside = disk.path("aside");
         std::fs::rename(&path, &aside).expect("the file is moved");
         std::fs::write(&path, "unreadable").expect("the file is written");

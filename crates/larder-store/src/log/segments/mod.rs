@@ -1,8 +1,8 @@
-//! The segment files of the log: their numbers, creation, deletion and reading.
+//! Creates, lists, reads and deletes the segment files of the log.
 
 mod list;
 
-use super::copied::CopiedLog;
+use super::backup_format::RemoteLog;
 use super::disk::{Disk, DiskFile};
 use super::format::position::LogPosition;
 use super::format::record::{Format, HEADER_BYTES, payload_crc};
@@ -19,8 +19,8 @@ use std::sync::atomic::Ordering;
 pub(crate) const FOLDER: &str = "segments";
 /// A file that records a failed sync.
 pub(crate) const SYNC_FAILED: &str = "sync-failed";
-/// The maximum number of open segments: 256 of 256 MiB hold 64 GiB.
-const OPEN_MAX: usize = 256;
+/// The maximum number of open segment files. At 256 MiB each, they cover 64 GiB.
+const MAX_OPEN_FILES: usize = 256;
 
 /// The segments of a store.
 ///
@@ -33,33 +33,37 @@ pub(crate) struct Segments {
     open: Mutex<HashMap<u32, Arc<DiskFile>>>,
     /// Lengths of the segments before the current one, in bytes.
     lengths: Mutex<HashMap<u32, u64>>,
-    /// Has the bytes that are evicted or damaged here.
-    copy: Option<Arc<CopiedLog>>,
+    /// The backup, from which offloaded or damaged bytes are fetched.
+    backup: Option<Arc<RemoteLog>>,
 }
 
 impl Segments {
-    /// Finds the segments on the disk. `has_list` is true if their list is up to date. A missing one that
-    /// `copy` has comes back as a hole.
+    /// Discovers the segments on disk. `has_list` is true if the segment list is up to date. A missing
+    /// segment that is in the backup is recreated as a hole.
     pub(crate) fn open(
         disk: Arc<Disk>,
         format: Format,
         has_list: bool,
-        copy: Option<Arc<CopiedLog>>,
+        backup: Option<Arc<RemoteLog>>,
     ) -> Result<Self> {
         let numbers = Mutex::new(numbers(&disk)?);
         let list = Mutex::new(SegmentList::open(disk.clone(), format, has_list)?);
         let segments =
-            Self { disk, format, list, numbers, open: Mutex::default(), lengths: Mutex::default(), copy };
+            Self { disk, format, list, numbers, open: Mutex::default(), lengths: Mutex::default(), backup };
         let mut missing = segments.missing();
-        if let Some(copy) = segments.copy.as_ref().filter(|_| !has_list) {
-            // Some may have been compacted. They come back, too, as they do in a restore.
-            let local = copy.local();
-            missing
-                .extend(local.state.segments.keys().filter(|number| !segments.reaches(**number, **number)));
+        if let Some(backup) = segments.backup.as_ref().filter(|_| !has_list) {
+            // Without a segment list, lost segments cannot be told apart from compacted ones. Recreate every
+            // absent segment that is in the backup, as a restore would.
+            let local = backup.local();
+            missing.extend(
+                local.manifest.segments.keys().filter(|number| !segments.contains_range(**number, **number)),
+            );
         }
         for number in missing {
-            if let Some(copy) = segments.copy.as_ref().filter(|copy| copy.finished_len(number).is_some()) {
-                copy.allow_holes()?;
+            if let Some(backup) =
+                segments.backup.as_ref().filter(|backup| backup.finished_len(number).is_some())
+            {
+                backup.allow_holes()?;
                 segments.numbers.lock().insert(number);
                 segments.replace_with_hole(number)?;
             }
@@ -88,7 +92,7 @@ impl Segments {
         list.missing(&self.numbers.lock())
     }
 
-    /// Says which segments are missing, or returns `None`.
+    /// Describes the missing segments, if any.
     pub(crate) fn describe_missing(&self) -> Option<String> {
         let missing = self.missing();
         let first = name(*missing.first()?);
@@ -99,8 +103,8 @@ impl Segments {
         })
     }
 
-    /// Removes the missing segments from the list, because they are lost for good.
-    pub(crate) fn give_up_missing(&self) -> Result<()> {
+    /// Removes the missing segments from the list, accepting that they are permanently lost.
+    pub(crate) fn forget_missing(&self) -> Result<()> {
         let mut list = self.list.lock();
         let missing = list.missing(&self.numbers.lock());
         list.remove(&missing)
@@ -110,10 +114,11 @@ impl Segments {
     /// call tries again.
     pub(crate) fn add_to_list(&self, last: u32) {
         let mut list = self.list.lock();
-        // Read under this lock, so that none of them is deleted before it is in the list.
+        // Read the numbers while holding the list lock, so that no segment can be deleted before it is added
+        // to the list.
         let numbers = self.numbers();
         if let Err(error) = list.add(numbers.into_iter().filter(|number| *number <= last)) {
-            tracing::warn!(%error, "list of segments not updated");
+            tracing::warn!(%error, "updating the segment list failed");
         }
     }
 
@@ -122,7 +127,8 @@ impl Segments {
     pub(crate) fn bytes(&self, end: LogPosition) -> Result<u64> {
         let numbers = self.numbers();
         let mut lengths = self.lengths.lock();
-        // After an append was undone, an older segment is the current one again.
+        // Drop the cached lengths of deleted segments, and of a segment that has become the current one again
+        // because an append was undone.
         lengths.retain(|number, _| *number < end.segment() && numbers.binary_search(number).is_ok());
         let mut bytes = u64::from(end.offset());
         for number in numbers.into_iter().filter(|number| *number < end.segment()) {
@@ -148,8 +154,8 @@ impl Segments {
         if number == end.segment() { Ok(end.offset().into()) } else { self.file(number)?.len() }
     }
 
-    /// Returns the number of each segment that has bytes of `span`, with their offsets. The log must not end
-    /// before `span` does.
+    /// Returns the number and offset range of each segment that overlaps `span`, which must not extend past
+    /// the end of the log.
     pub(crate) fn ranges(&self, span: Range<LogPosition>) -> Result<Vec<(u32, Range<u32>)>> {
         let Range { start, end } = span;
         let numbers: Vec<u32> = self.numbers.lock().range(start.segment()..).copied().collect();
@@ -163,7 +169,7 @@ impl Segments {
     }
 
     /// Returns true if all segments from `from` to `to` exist.
-    pub(crate) fn reaches(&self, from: u32, to: u32) -> bool {
+    pub(crate) fn contains_range(&self, from: u32, to: u32) -> bool {
         from <= to && self.numbers.lock().range(from..=to).count() as u64 == u64::from(to - from) + 1
     }
 
@@ -198,10 +204,10 @@ impl Segments {
         Ok(file)
     }
 
-    /// Does the same as [`Segments::file`], and fetches the head of the segment if that is evicted.
-    pub(crate) fn file_with_head(&self, number: u32) -> Result<Arc<DiskFile>> {
+    /// Like [`Segments::file`], but also fetches the segment metadata if it has been offloaded.
+    pub(crate) fn file_with_meta(&self, number: u32) -> Result<Arc<DiskFile>> {
         let file = self.file(number)?;
-        self.copy.iter().try_for_each(|copy| copy.fetch_head(number, &file))?;
+        self.backup.iter().try_for_each(|backup| backup.fetch_meta(number, &file))?;
         Ok(file)
     }
 
@@ -216,9 +222,9 @@ impl Segments {
     /// Deletes segment `number`. Readers that have it open can continue.
     ///
     /// # Errors
-    /// Returns errors of the disk. The segment may then still exist.
+    /// Disk errors, after which the segment may still exist.
     pub(crate) fn remove(&self, number: u32) -> Result<()> {
-        // Held to the end, so that no checkpoint adds the segment again.
+        // Hold the list lock until the segment is gone, so that no checkpoint adds it to the list again.
         let mut list = self.list.lock();
         list.remove(&BTreeSet::from([number]))?;
         self.disk.remove(&name(number))?;
@@ -247,7 +253,7 @@ impl Segments {
         self.disk.remove(SYNC_FAILED)
     }
 
-    /// Drops the segments from `from` on from the page cache, so that they are read from the disk.
+    /// Drops segment `from` and all later segments from the page cache, so that they are read from the disk.
     pub(crate) fn evict_cached(&self, from: u32) -> Result<()> {
         for number in self.numbers().into_iter().filter(|number| *number >= from) {
             let file = self.file(number)?;
@@ -258,8 +264,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Makes the names of the segments durable.
-    pub(crate) fn sync_names(&self) -> Result<()> {
+    /// Makes the segments' directory entries durable.
+    pub(crate) fn sync_dir(&self) -> Result<()> {
         self.disk.sync_folder(FOLDER)
     }
 
@@ -267,7 +273,7 @@ impl Segments {
     ///
     /// # Errors
     /// `NotFound` if the segment does not exist, `Corrupt` if it is too short, and other errors of the disk.
-    pub(crate) fn exact(&self, start: LogPosition, len: usize) -> Result<Vec<u8>> {
+    pub(crate) fn read_exact(&self, start: LogPosition, len: usize) -> Result<Vec<u8>> {
         let bytes = self.file(start.segment())?.read_at(start.offset().into(), len)?;
         if bytes.len() == len {
             return Ok(bytes);
@@ -275,17 +281,17 @@ impl Segments {
         Err(Error::corrupt(format!("the log is truncated after {start}")))
     }
 
-    /// Returns what `verify` makes of the `len` bytes of payload after the header at `position`.
+    /// Reads the `len` payload bytes of the record at `position` and passes them to `verify`.
     ///
     /// # Errors
-    /// Returns errors of [`Segments::exact`] and of `verify`; with a copy, errors of the object store.
+    /// Any error from [`Segments::read_exact`] or `verify`; object store errors if there is a backup.
     pub(crate) fn payload<T>(
         &self,
         position: LogPosition,
         len: u32,
         verify: impl Fn(Vec<u8>) -> Result<T>,
     ) -> Result<T> {
-        self.verified(LogPosition(position.0 + HEADER_BYTES as u64), len, verify)
+        self.read_verified(LogPosition(position.0 + HEADER_BYTES as u64), len, verify)
     }
 
     /// Returns the payload of a record, and compares it with the checksum in its header. If another part of
@@ -294,7 +300,7 @@ impl Segments {
     /// # Errors
     /// Same as [`Segments::payload`]; `Corrupt` if the payload or its checksum is damaged.
     pub(crate) fn checked_payload(&self, position: LogPosition, len: u32) -> Result<Vec<u8>> {
-        self.verified(position, HEADER_BYTES as u32 + len, |mut header| {
+        self.read_verified(position, HEADER_BYTES as u32 + len, |mut header| {
             let payload = header.split_off(HEADER_BYTES);
             if header.as_array().map(payload_crc) != Some(crc32c::crc32c(&payload)) {
                 return Err(Error::corrupt(format!("record {position} is damaged")));
@@ -303,97 +309,104 @@ impl Segments {
         })
     }
 
-    /// Reads and verifies `len` bytes at `start`. If that fails, takes them from the copy, and writes them
+    /// Reads and verifies `len` bytes at `start`. If that fails, fetches them from the backup and writes them
     /// back.
-    fn verified<T>(&self, start: LogPosition, len: u32, verify: impl Fn(Vec<u8>) -> Result<T>) -> Result<T> {
+    fn read_verified<T>(
+        &self,
+        start: LogPosition,
+        len: u32,
+        verify: impl Fn(Vec<u8>) -> Result<T>,
+    ) -> Result<T> {
         self.touch(start.segment());
-        let error = match self.exact(start, len as usize).and_then(&verify) {
+        let error = match self.read_exact(start, len as usize).and_then(&verify) {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
-        // After a compaction, the caller finds the record in its new place.
-        let copy = self.copy.as_ref().filter(|_| self.reaches(start.segment(), start.segment()));
-        let Some(copy) = copy else { return Err(error) };
+        // If the segment was compacted away, skip the backup. The caller will find the record at its new
+        // location.
+        let backup = self.backup.as_ref().filter(|_| self.contains_range(start.segment(), start.segment()));
+        let Some(backup) = backup else { return Err(error) };
         let is_evicted =
-            self.lacks_head(start.segment()) || self.is_hole(LogPosition(start.0 + u64::from(len / 2)));
+            self.is_meta_missing(start.segment()) || self.is_hole(LogPosition(start.0 + u64::from(len / 2)));
         // Another reader may have filled the hole meanwhile. That is not damage.
-        if !is_evicted && let Ok(found) = self.exact(start, len as usize).and_then(&verify) {
+        if !is_evicted && let Ok(found) = self.read_exact(start, len as usize).and_then(&verify) {
             return Ok(found);
         }
-        let Some(bytes) = copy.read(start, len)? else { return Err(error) };
+        let Some(bytes) = backup.read(start, len)? else { return Err(error) };
         let found = verify(bytes.clone())?;
-        copy.count_fetched(start, is_evicted);
-        if (!is_evicted || copy.has_room(len.into()))
+        backup.count_fetched(start, is_evicted);
+        if (!is_evicted || backup.has_space(len.into()))
             && let Err(error) =
-                self.file(start.segment()).and_then(|file| copy.write_back(&file, start, &bytes))
+                self.file(start.segment()).and_then(|file| backup.write_back(&file, start, &bytes))
         {
             tracing::debug!(%error, "fetched record not written back");
         }
         Ok(found)
     }
 
-    /// Returns true if only the copy has the `len` bytes of payload after the header at `position`.
-    pub(crate) fn is_evicted(&self, position: LogPosition, len: u32) -> bool {
+    /// Returns true if the `len` payload bytes of the record at `position` have been offloaded.
+    pub(crate) fn is_offloaded(&self, position: LogPosition, len: u32) -> bool {
         self.is_hole(LogPosition(position.0 + HEADER_BYTES as u64 + u64::from(len / 2)))
     }
 
     fn is_hole(&self, at: LogPosition) -> bool {
-        let is_finished = self.copy.as_ref().is_some_and(|copy| copy.finished_len(at.segment()).is_some());
+        let is_finished =
+            self.backup.as_ref().is_some_and(|backup| backup.finished_len(at.segment()).is_some());
         is_finished && self.file(at.segment()).is_ok_and(|file| file.is_hole(at.offset().into()))
     }
 
-    /// Returns true if segment `number` is evicted as a whole.
-    pub(crate) fn lacks_head(&self, number: u32) -> bool {
-        self.copy
+    /// Returns true if segment `number` is fully offloaded, including its metadata.
+    pub(crate) fn is_meta_missing(&self, number: u32) -> bool {
+        self.backup
             .as_ref()
-            .is_some_and(|copy| self.file(number).is_ok_and(|file| copy.lacks_head(number, &file)))
+            .is_some_and(|backup| self.file(number).is_ok_and(|file| backup.is_meta_missing(number, &file)))
     }
 
-    /// Writes the headers and the short records of segment `number` again, from the copy. Returns false if
-    /// there is no copy of it.
+    /// Rewrites the headers and small records of segment `number` from the backup. Returns false if the
+    /// segment is not in a backup.
     pub(crate) fn repair(&self, number: u32) -> Result<bool> {
-        let Some(copy) = &self.copy else { return Ok(false) };
+        let Some(backup) = &self.backup else { return Ok(false) };
         let file = self.file(number)?;
-        // A file that was cut gets a hole in place of its end.
-        if let Some(len) = copy.finished_len(number) {
-            copy.allow_holes()?;
+        // If the file was truncated, extend it with a hole.
+        if let Some(len) = backup.finished_len(number) {
+            backup.allow_holes()?;
             file.truncate(len.into())?;
         }
-        copy.write_head(number, &file)
+        backup.write_meta(number, &file)
     }
 
-    /// Returns `None` without a copy. Else returns the number of the first segment that must not be deleted,
-    /// because the copy may lack it.
+    /// Returns the first segment that must not be deleted because it may not be backed up yet, or `None` if
+    /// there is no backup.
     pub(crate) fn removable_before(&self) -> Option<u32> {
-        let before = self.copy.as_ref().map(|copy| copy.removable_before.load(Ordering::Acquire));
+        let before = self.backup.as_ref().map(|backup| backup.removable_before.load(Ordering::Acquire));
         before.filter(|before| *before < u32::MAX)
     }
 
     /// Replaces finished segment `number` with a hole of its length. Readers that have it open can continue.
     pub(crate) fn replace_with_hole(&self, number: u32) -> Result<()> {
-        // Held to the end, so that a deleted segment does not come back.
+        // Hold the list lock throughout, so that this cannot recreate a segment that is deleted concurrently.
         let _list = self.list.lock();
-        let len = self.copy.as_ref().and_then(|copy| copy.finished_len(number));
-        let Some(len) = len.filter(|_| self.reaches(number, number)) else { return Ok(()) };
-        let fresh = format!("{FOLDER}/hole");
-        let file = self.disk.create(&fresh)?;
+        let len = self.backup.as_ref().and_then(|backup| backup.finished_len(number));
+        let Some(len) = len.filter(|_| self.contains_range(number, number)) else { return Ok(()) };
+        let temp_name = format!("{FOLDER}/hole");
+        let file = self.disk.create(&temp_name)?;
         file.truncate(len.into())?;
         file.sync()?;
-        self.disk.rename(&fresh, &name(number))?;
+        self.disk.rename(&temp_name, &name(number))?;
         let file = Arc::new(self.disk.open(&name(number))?);
         self.keep_open(number, &file);
         self.open.lock().insert(number, file);
-        self.sync_names()
+        self.sync_dir()
     }
 
-    /// Returns the bytes of the disk that segment `number` occupies; 0 if it does not exist.
+    /// Returns the disk usage of segment `number` in bytes, or 0 if it does not exist.
     pub(crate) fn occupied_bytes(&self, number: u32) -> u64 {
         // Source: st_blocks in stat(2).
         std::fs::metadata(self.disk.path(&name(number))).map_or(0, |file| file.blocks() * 512)
     }
 
     fn touch(&self, number: u32) {
-        self.copy.iter().for_each(|copy| copy.touch(number));
+        self.backup.iter().for_each(|backup| backup.touch(number));
     }
 
     /// Returns the record at `position`, a header and `len` bytes of payload, if all of it is in the page
@@ -405,9 +418,9 @@ impl Segments {
     }
 
     /// Asks the kernel to read ahead a range within one segment.
-    pub(crate) fn prefetch(&self, part: &Range<LogPosition>) {
-        if let Ok(file) = self.file(part.start.segment()) {
-            file.prefetch(part.start.offset().into(), part.end.0 - part.start.0);
+    pub(crate) fn prefetch(&self, range: &Range<LogPosition>) {
+        if let Ok(file) = self.file(range.start.segment()) {
+            file.prefetch(range.start.offset().into(), range.end.0 - range.start.0);
         }
     }
 
@@ -418,18 +431,19 @@ impl Segments {
         if !self.numbers.lock().contains(&number) {
             return;
         }
-        if open.len() >= OPEN_MAX {
+        if open.len() >= MAX_OPEN_FILES {
             // Any victim will do: reopening a file takes microseconds.
             let victim = open.keys().copied().find(|n| *n != number);
             victim.and_then(|victim| open.remove(&victim));
         }
-        // A reader that opened a file before it was replaced must not bring it back.
+        // Keep an existing entry, so that a reader that opened the file before it was replaced cannot
+        // reinstate the old file.
         open.entry(number).or_insert_with(|| file.clone());
     }
 }
 
 /// Returns the format of the store to which the newest segment with an intact header belongs.
-pub(crate) fn format_on(disk: &Disk) -> Result<Option<Format>> {
+pub(crate) fn detect_format(disk: &Disk) -> Result<Option<Format>> {
     for number in numbers(disk)?.into_iter().rev() {
         let bytes = disk.open(&name(number))?.read_at(0, HEADER_BYTES)?;
         if let Some(format) = bytes.as_array().and_then(|bytes| Format::decode_segment(bytes, number)) {
@@ -461,7 +475,7 @@ mod tests {
     fn late_readers_do_not_keep_a_removed_segment_open() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let disk = Disk::new(folder.path().to_owned(), None);
-        disk.make_folder(FOLDER).expect("the folder is created");
+        disk.create_folder(FOLDER).expect("the folder is created");
         let segments = Segments::open(Arc::new(disk), Format { store_id: [1; 16] }, false, None);
         let segments = segments.expect("no segments");
         let opened = segments.create(1, 0).expect("segment was created");

@@ -1,159 +1,165 @@
-//! Real stores on one object store keep the promise of the model in `protocol.rs`.
+//! Checks that real stores sharing one object store uphold the invariant of the model in `protocol.rs`.
 
 use super::fixture::*;
 use crate::log::fixture as log;
 use larder_core::Result;
 use larder_store::log::LogStore;
-use larder_store::log::copy::{CopyRole, Restore};
+use larder_store::log::backup::{BackupRole, RestoreMode};
 use larder_testkit::Random;
 use larder_testkit::objects::{Faults, Method};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
-/// Lets an owner make a number of requests, and then pauses it.
+/// Lets a primary make a given number of requests, then pauses it.
 #[derive(Default)]
-struct Leash {
-    state: Mutex<LeashState>,
+struct RequestGate {
+    state: Mutex<GateState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct LeashState {
-    requests: u64,
+struct GateState {
+    remaining_requests: u64,
     is_paused: bool,
-    has_ended: bool,
+    is_finished: bool,
 }
 
-impl Leash {
+impl RequestGate {
     fn before_request(&self) {
         let mut state = self.state.lock();
-        while state.requests == 0 {
+        while state.remaining_requests == 0 {
             state.is_paused = true;
             self.changed.notify_all();
             self.changed.wait(&mut state);
         }
-        state.requests -= 1;
+        state.remaining_requests -= 1;
     }
 
-    /// Waits until the owner has made `requests` more, or has ended. Returns true if it has ended.
+    /// Waits until the primary has made `requests` more requests or has finished. Returns true if it has
+    /// finished.
     fn allow(&self, requests: u64) -> bool {
         let mut state = self.state.lock();
-        state.requests = requests;
+        state.remaining_requests = requests;
         state.is_paused = false;
         self.changed.notify_all();
-        self.changed.wait_while(&mut state, |state| !state.is_paused && !state.has_ended);
-        state.has_ended
+        self.changed.wait_while(&mut state, |state| !state.is_paused && !state.is_finished);
+        state.is_finished
     }
 }
 
-/// Ends a leash, also after a panic on either side of it.
-struct Ends<'a>(&'a Leash);
+/// Opens a gate when dropped, so that a panic on either side cannot block the other.
+struct ReleaseOnDrop<'a>(&'a RequestGate);
 
-impl Drop for Ends<'_> {
+impl Drop for ReleaseOnDrop<'_> {
     fn drop(&mut self) {
-        *self.0.state.lock() = LeashState { requests: u64::MAX, is_paused: false, has_ended: true };
+        *self.0.state.lock() =
+            GateState { remaining_requests: u64::MAX, is_paused: false, is_finished: true };
         self.0.changed.notify_all();
     }
 }
 
-/// Takes over the drive, unless the machine has it, and replaces most files twice. Adds each version of the
-/// drive to `existed`. Goes on after errors, as a server does.
-fn own(machine: &Machine, existed: &Mutex<Vec<Files>>, mut random: Random) -> Result<Arc<LogStore>> {
+/// Opens the drive, restoring it first if the machine does not have it, and replaces most files twice. Adds
+/// each version of the drive to `history`. Continues after errors, as a server does.
+fn run_primary(machine: &Machine, history: &Mutex<Vec<Files>>, mut random: Random) -> Result<Arc<LogStore>> {
     let has_drive = machine.folder.exists();
-    let store = if has_drive { machine.try_open() } else { machine.try_restore(Restore::Continue) }?;
-    let mut files = listed(&store)?;
+    let store = if has_drive { machine.try_open() } else { machine.try_restore(RestoreMode::TakeOver) }?;
+    let mut files = list_files(&store)?;
     for _ in 0..2 {
         for _ in 0..5 {
-            change(&store, &mut files, 1, &mut random);
-            existed.lock().push(files.clone());
+            write_random_files(&store, &mut files, 1, &mut random);
+            history.lock().push(files.clone());
         }
         let outcomes = [
             try_collect(&store).map(drop),
             machine.expire(&store).map(drop),
-            copy(&store).evict_all().map(drop),
+            backup(&store).offload_all().map(drop),
         ];
-        println!("{:?}: {outcomes:?}", copy(&store).status().role);
+        println!("{:?}: {outcomes:?}", backup(&store).status().role);
     }
     Ok(store)
 }
 
-/// The first owner starts again, and so does an older snapshot of its data directory. Two others restore.
-fn contend(random: &mut Random) {
-    let first = Machine::forgetful();
+/// Runs three of four possible primaries against each other, interleaving their requests at random. The
+/// candidates are the original primary after a restart, an older snapshot of its data directory, and two
+/// other machines that restore.
+fn run_competing_primaries(random: &mut Random) {
+    let first = Machine::without_retention();
     let store = first.open();
     let mut drive = Files::new();
-    let mut machines = vec![first.clone(), first.other(), first.other(), first.other()];
-    change(&store, &mut drive, 5, random);
-    evict(&store);
-    log::copy(&first.folder, &machines[1].folder);
-    let mut existed = vec![drive.clone()];
-    change(&store, &mut drive, random.below(3), random);
+    let mut machines =
+        vec![first.clone(), first.other_machine(), first.other_machine(), first.other_machine()];
+    write_random_files(&store, &mut drive, 5, random);
+    offload(&store);
+    log::copy_dir(&first.folder, &machines[1].folder);
+    let mut history = vec![drive.clone()];
+    write_random_files(&store, &mut drive, random.below(3), random);
     flush(&store);
     drop(store);
-    existed.push(drive);
-    let existed = Mutex::new(existed);
+    history.push(drive);
+    let history = Mutex::new(history);
     machines.remove(random.below(4) as usize);
-    let leashes: Vec<Arc<Leash>> = machines.iter().map(|_| Arc::default()).collect();
+    let gates: Vec<Arc<RequestGate>> = machines.iter().map(|_| Arc::default()).collect();
     let stores: Vec<_> = std::thread::scope(|scope| {
-        let _ends: Vec<_> = leashes.iter().map(|leash| Ends(leash)).collect();
+        let _release: Vec<_> = gates.iter().map(|gate| ReleaseOnDrop(gate)).collect();
         let mut threads = Vec::new();
-        for (machine, leash) in machines.iter().zip(&leashes) {
-            let held = leash.clone();
+        for (machine, gate) in machines.iter().zip(&gates) {
+            let hook_gate = gate.clone();
             machine.objects.set_hook(move |_, _| {
-                held.before_request();
+                hook_gate.before_request();
                 Ok(())
             });
-            machine.objects.set_faults(random.next(), Faults { lost_answer: 40, ..Faults::default() });
-            machine.pass((random.below(100) as i64 - 50) * DAY);
-            let existed = &existed;
+            machine.objects.set_faults(random.next(), Faults { lost_response: 40, ..Faults::default() });
+            machine.advance((random.below(100) as i64 - 50) * DAY);
+            let history = &history;
             let random = Random::new(random.next());
             threads.push(scope.spawn(move || {
-                let _ends = Ends(leash);
-                own(machine, existed, random)
+                let _release = ReleaseOnDrop(gate);
+                run_primary(machine, history, random)
             }));
         }
-        let mut running = leashes.clone();
+        let mut running = gates.clone();
         while !running.is_empty() {
-            let who = random.below(running.len() as u64) as usize;
-            let most = *random.one_of(&[3, 10, 60]);
-            if running[who].allow(1 + random.below(most)) {
-                running.remove(who);
+            let index = random.below(running.len() as u64) as usize;
+            let max_requests = *random.choose(&[3, 10, 60]);
+            if running[index].allow(1 + random.below(max_requests)) {
+                running.remove(index);
             }
-            if running.is_empty() || random.once_in(4) {
-                let copied = first.copied_files();
-                assert!(existed.lock().contains(&copied), "the drive never had {copied:?}");
+            if running.is_empty() || random.one_in(4) {
+                let backed_up = first.backed_up_files();
+                assert!(history.lock().contains(&backed_up), "the drive never had {backed_up:?}");
             }
         }
-        threads.into_iter().map(|thread| thread.join().expect("no owner panics")).collect()
+        threads.into_iter().map(|thread| thread.join().expect("no primary panics")).collect()
     });
-    let mut owners = 0;
+    let mut primaries = 0;
     for (machine, store) in machines.iter().zip(&stores) {
         machine.objects.set_faults(0, Faults::default());
         let Ok(store) = store else { continue };
         fill(store, 100..101);
-        if copy(store).flush().is_ok() && copy(store).status().role == CopyRole::Owner {
-            owners += 1;
-            assert_whole(store, &first.copied_files());
+        if backup(store).flush().is_ok() && backup(store).status().role == BackupRole::Primary {
+            primaries += 1;
+            assert_intact(store, &first.backed_up_files());
         }
     }
-    assert!(owners <= 1, "{owners} owners");
+    assert!(primaries <= 1, "{primaries} primaries");
 }
 
 #[test]
-fn owners_that_pause_at_any_request_lose_nothing() {
+fn primaries_paused_at_any_request_lose_nothing() {
     let mut random = Random::seeded();
-    (0..rounds(6)).for_each(|_| contend(&mut random));
+    (0..rounds(6)).for_each(|_| run_competing_primaries(&mut random));
 }
 
-/// The order that a marker alone does not survive, however long its writer waits before it reads it back.
+/// A second machine restores just before the first one's first write. This interleaving would defeat a claim
+/// that relies only on writing a marker and reading it back, however long the writer waited in between.
 #[test]
-fn two_restores_at_once_never_share_a_generation() {
-    let first = Machine::forgetful();
+fn concurrent_restores_never_share_an_epoch() {
+    let first = Machine::without_retention();
     let store = first.open();
     let before = fill(&store, 0..4);
     flush(&store);
-    let slow = first.other();
-    let quick = first.other();
+    let slow = first.other_machine();
+    let quick = first.other_machine();
     let machine = quick.clone();
     let stores = Arc::new(Mutex::new(Vec::new()));
     let opened = stores.clone();
@@ -161,148 +167,152 @@ fn two_restores_at_once_never_share_a_generation() {
         if method == Method::Put && opened.lock().is_empty() {
             let store = machine.restore();
             fill(&store, 10..14);
-            evict(&store);
+            offload(&store);
             opened.lock().push(store);
         }
         Ok(())
     });
-    let late = slow.try_restore(Restore::Continue);
+    let late = slow.try_restore(RestoreMode::TakeOver);
     let early = stores.lock()[0].clone();
     if let Ok(late) = &late {
         fill(late, 20..24);
         flush(late);
-        assert_ne!(copy(late).status().generation, copy(&early).status().generation);
+        assert_ne!(backup(late).status().epoch, backup(&early).status().epoch);
     }
     assert_eq!(files(&early).len(), before.len() + 4);
-    assert_eq!(first.copied_files(), files(late.as_ref().unwrap_or(&early)));
+    assert_eq!(first.backed_up_files(), files(late.as_ref().unwrap_or(&early)));
 }
 
 #[test]
-fn a_replaced_owner_evicts_and_deletes_nothing() {
+fn fenced_primary_neither_offloads_nor_deletes() {
     let mut random = Random::seeded();
-    let old = Machine::forgetful();
+    let old = Machine::without_retention();
     let replaced = old.open();
     let mut drive = Files::new();
-    change(&replaced, &mut drive, 10, &mut random);
+    write_random_files(&replaced, &mut drive, 10, &mut random);
     flush(&replaced);
-    let store = old.other().restore();
+    let store = old.other_machine().restore();
     let names = old.objects.names("");
-    let mut own = drive.clone();
-    change(&replaced, &mut own, 20, &mut random);
+    let mut local_files = drive.clone();
+    write_random_files(&replaced, &mut local_files, 20, &mut random);
     assert!(collect(&replaced).segments > 0);
     assert!(old.expire(&replaced).is_err());
-    assert_eq!(copy(&replaced).delete_expired(true).unwrap_or(0), 0);
-    assert_eq!(copy(&replaced).status().role, CopyRole::Replaced { host: "some-host".into() });
+    assert_eq!(backup(&replaced).delete_expired(true).unwrap_or(0), 0);
+    assert_eq!(backup(&replaced).status().role, BackupRole::Replaced { host: "some-host".into() });
     assert!(names.iter().all(|name| old.objects.body(name).is_some()));
-    assert_eq!(copy(&replaced).evict_all().unwrap_or(0), 0);
-    assert_whole(&store, &drive);
+    assert_eq!(backup(&replaced).offload_all().unwrap_or(0), 0);
+    assert_intact(&store, &drive);
     drop(replaced);
     let replaced = old.open();
-    assert!(copy(&replaced).flush().is_err(), "a new start does not take the drive back");
-    old.objects.set_away(true);
-    assert_eq!(files(&replaced), own);
+    assert!(backup(&replaced).flush().is_err(), "a restart does not reclaim the backup");
+    old.objects.set_unreachable(true);
+    assert_eq!(files(&replaced), local_files);
     drive.extend(fill(&store, 100..101));
     flush(&store);
-    assert_eq!(old.copied_files(), drive);
+    assert_eq!(old.backed_up_files(), drive);
 }
 
 #[test]
-fn a_snapshot_of_the_data_directory_does_not_harm_the_copy() {
+fn a_snapshot_of_the_data_directory_does_not_harm_the_backup() {
     let mut random = Random::seeded();
-    // With enough changes, the log of the snapshot becomes longer than that of the copy.
+    // With enough changes, the snapshot's log grows longer than the log in the backup.
     for (is_restarted, changes) in [(false, 0), (false, 20), (true, 20)] {
-        let machine = Machine::forgetful();
+        let machine = Machine::without_retention();
         let mut store = machine.open();
         let mut drive = Files::new();
-        change(&store, &mut drive, 6, &mut random);
-        evict(&store);
-        let snapshot = machine.other();
-        log::copy(&machine.folder, &snapshot.folder);
+        write_random_files(&store, &mut drive, 6, &mut random);
+        offload(&store);
+        let snapshot = machine.other_machine();
+        log::copy_dir(&machine.folder, &snapshot.folder);
         if is_restarted {
             drop(store);
             store = machine.open();
         }
-        change(&store, &mut drive, 1, &mut random);
+        write_random_files(&store, &mut drive, 1, &mut random);
         flush(&store);
         let old = snapshot.open();
-        change(&old, &mut Files::new(), changes, &mut random);
+        write_random_files(&old, &mut Files::new(), changes, &mut random);
         println!("{:?}", try_collect(&old));
-        assert!(snapshot.expire(&old).is_err(), "{:?}", copy(&old).status());
-        assert_eq!(machine.copied_files(), drive);
-        change(&store, &mut drive, 1, &mut random);
-        evict(&store);
-        assert_whole(&store, &drive);
+        assert!(snapshot.expire(&old).is_err(), "{:?}", backup(&old).status());
+        assert_eq!(machine.backed_up_files(), drive);
+        write_random_files(&store, &mut drive, 1, &mut random);
+        offload(&store);
+        assert_intact(&store, &drive);
     }
 }
 
 #[test]
-fn another_drive_does_not_take_a_copy_that_is_in_use() {
-    let machine = Machine::forgetful();
+fn another_drive_cannot_claim_an_existing_backup() {
+    let machine = Machine::without_retention();
     let store = machine.open();
     let mut drive = fill(&store, 0..4);
-    evict(&store);
+    offload(&store);
     for key in [machine.key, [9; 32]] {
-        let mut stranger = machine.other();
-        stranger.key = key;
-        let other = stranger.open();
+        let mut other_drive = machine.other_machine();
+        other_drive.key = key;
+        let other = other_drive.open();
         fill(&other, 10..20);
-        assert!(stranger.expire(&other).is_err());
-        assert_eq!(copy(&other).evict_all().unwrap_or(0), 0);
+        assert!(other_drive.expire(&other).is_err());
+        assert_eq!(backup(&other).offload_all().unwrap_or(0), 0);
     }
     drive.extend(fill(&store, 4..5));
     flush(&store);
-    assert_eq!(machine.copied_files(), drive);
+    assert_eq!(machine.backed_up_files(), drive);
 }
 
 #[test]
-fn an_evicted_drive_does_not_take_an_empty_bucket_for_its_copy() {
+fn offloaded_drive_rejects_an_empty_bucket() {
     let mut machine = Machine::new();
     let store = machine.open();
     let mut drive = fill(&store, 0..10);
-    assert!(evict(&store) > 0);
+    assert!(offload(&store) > 0);
     drop(store);
-    let right = std::mem::take(&mut machine.objects);
+    let real_objects = std::mem::take(&mut machine.objects);
     let store = machine.open();
     drive.extend(fill(&store, 10..16));
-    assert!(copy(&store).flush().is_err(), "{:?}", copy(&store).status());
-    assert_eq!(copy(&store).evict_all().unwrap_or(0), 0);
+    assert!(backup(&store).flush().is_err(), "{:?}", backup(&store).status());
+    assert_eq!(backup(&store).offload_all().unwrap_or(0), 0);
     println!("{:?} {:?}", try_collect(&store), store.scrub(&mut |_| ()));
     drop(store);
-    machine.objects = right;
+    machine.objects = real_objects;
     let store = machine.open();
-    evict(&store);
-    assert_whole(&store, &drive);
-    assert_eq!(machine.copied_files(), drive);
+    offload(&store);
+    assert_intact(&store, &drive);
+    assert_eq!(machine.backed_up_files(), drive);
 }
 
 #[test]
-fn deletion_leaves_only_what_the_drive_needs() {
+fn pruning_leaves_only_needed_objects() {
     let mut random = Random::seeded();
-    let mut machine = Machine::forgetful();
+    let mut machine = Machine::without_retention();
     let mut store = machine.open();
     let mut drive = Files::new();
     for round in 0..8 {
-        change(&store, &mut drive, 10, &mut random);
+        write_random_files(&store, &mut drive, 10, &mut random);
         store.checkpoint().expect("the index is written");
-        evict(&store);
+        offload(&store);
         collect(&store);
         flush(&store);
-        machine.objects.set_faults(random.next(), Faults { busy: 8, lost_answer: 8, ..Faults::default() });
+        machine.objects.set_faults(random.next(), Faults { busy: 8, lost_response: 8, ..Faults::default() });
         println!("{:?}", machine.expire(&store));
         machine.objects.set_faults(0, Faults::default());
         flush(&store);
         drop(store);
         if round % 3 == 2 {
-            machine = machine.other();
+            machine = machine.other_machine();
         }
         store = if round % 3 == 2 { machine.restore() } else { machine.open() };
     }
     for _ in 0..3 {
         drive.extend(fill(&store, 8..9));
-        machine.expire(&store).expect("the leavers are deleted");
+        machine.expire(&store).expect("expired objects are deleted");
     }
     let log_bytes = store.log_bytes().expect("the length is known");
-    let held_bytes = machine.objects.held_bytes();
-    assert!(held_bytes < log_bytes * 5 / 4, "{held_bytes} for {log_bytes}: {:#?}", machine.objects.names(""));
-    assert_eq!(machine.copied_files(), drive);
+    let stored_bytes = machine.objects.stored_bytes();
+    assert!(
+        stored_bytes < log_bytes * 5 / 4,
+        "{stored_bytes} for {log_bytes}: {:#?}",
+        machine.objects.names("")
+    );
+    assert_eq!(machine.backed_up_files(), drive);
 }

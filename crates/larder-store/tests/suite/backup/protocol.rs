@@ -1,46 +1,47 @@
-//! A model of owners and deletion. Each step of an owner is one request to the object store. Steps happen in
-//! any order, so each owner may pause anywhere for ever. A write or a deletion may fail, with or without
-//! having happened.
+//! A model of failover and deletion. Each step of a primary is one request to the object store. Steps
+//! interleave in any order, so a primary may pause at any point, even forever. A write or deletion may report
+//! failure whether or not it took effect.
 //!
-//! The promise: the last owner reads every object that it refers to, and so does a restore that begins at any
-//! time. The controls are faults that other programs had, and the model must find each of them.
+//! The invariant: the latest primary can read every object that it references, and so can a restore that
+//! starts at any time. To show that the model can find violations, it must also detect a set of injected
+//! bugs, including some that other software has had.
 
 use larder_testkit::{Random, scaled};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// How often each owner replaces its object by a new one, and deletes the old one.
+/// How many times each primary replaces its object with a new one and deletes the old one.
 const ROUNDS: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// A replaced owner deletes: SlateDB #352.
-    NoOwnerCheck,
-    CheckBeforeState,
-    StateReadBeforeMarker,
-    /// Deletes what no listed state refers to, and the list lacks the newest state.
+    /// A superseded primary keeps deleting: SlateDB #352.
+    NoFencingCheck,
+    CheckBeforeManifest,
+    ManifestReadBeforeMarker,
+    /// Deletes objects that no listed manifest references, although the listing lacks the newest manifest.
     IncompleteList,
-    /// Deletes what no state refers to, although a state could not be read: JuiceFS #6479.
-    StateErrorIgnored,
-    /// Litestream ignored the errors of single objects.
+    /// Deletes objects that no manifest references, although a manifest could not be read: JuiceFS #6479.
+    ManifestErrorIgnored,
+    /// A failed upload of an object is ignored, as Litestream once did.
     UploadErrorIgnored,
     DeletionErrorIgnored,
-    /// The marker is written "only if it is absent", and the store ignores the condition, as Garage does.
+    /// The marker is written with put-if-absent, but the store ignores the condition, as Garage does.
     ConditionalPut,
-    /// The claim is only read back after some time, which a pause can exceed.
+    /// The claim is verified only by reading it back after a delay, which a pause can exceed.
     ReadBackOnly,
 }
 
-/// The generation and the number of an object or a state.
+/// The epoch and sequence number of an object or backup manifest.
 type Name = (u8, u8);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct State {
-    /// The object that the drive needs, and the owner whose bytes it must have.
+struct Manifest {
+    /// The object that the drive needs, and the primary whose bytes it must contain.
     live: (Name, usize),
-    leavers: BTreeSet<Name>,
+    pending_deletions: BTreeSet<Name>,
 }
 
-/// The next request of an owner.
+/// A primary's next request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Step {
     #[default]
@@ -50,212 +51,231 @@ enum Step {
     PutTaken,
     GetAsked,
     PutMarker,
-    GetState(Name),
+    GetManifest(Name),
     PutObject,
-    PutState,
+    PutManifest,
     Check,
     Delete,
-    Ended,
+    Stopped,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Owner {
+struct Primary {
     step: Step,
-    /// The next marker that it reads or writes.
+    /// The next marker to read or write.
     marker: u8,
-    generation: u8,
+    epoch: u8,
     round: u8,
-    /// The newest state that it has read or stored.
-    state: Option<State>,
+    /// The newest backup manifest that this primary has read or stored.
+    manifest: Option<Manifest>,
     has_drive: bool,
 }
 
-/// What became of a request. Reads that fail are repeated, which is the same as a pause.
+/// The outcome of a request. Failed reads are retried, which is equivalent to a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Done,
     Failed,
-    AnswerLost,
+    ResponseLost,
 }
 
-const OUTCOMES: [Outcome; 3] = [Outcome::Done, Outcome::Failed, Outcome::AnswerLost];
+const OUTCOMES: [Outcome; 3] = [Outcome::Done, Outcome::Failed, Outcome::ResponseLost];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct World {
     markers: BTreeSet<u8>,
     asked: BTreeMap<u8, usize>,
     taken: BTreeSet<u8>,
-    states: BTreeMap<Name, State>,
+    manifests: BTreeMap<Name, Manifest>,
     objects: BTreeMap<Name, usize>,
-    owners: Vec<Owner>,
+    primaries: Vec<Primary>,
     has_leaked: bool,
 }
 
 impl World {
-    /// A copy with one state, whose owner is gone, and `owners` machines that want to continue it.
-    fn new(owners: usize) -> Self {
+    /// Creates a backup with one manifest whose primary is gone, and `primaries` machines that want to take
+    /// over.
+    fn new(primaries: usize) -> Self {
         Self {
             markers: [0].into(),
-            states: [((0, 0), State { live: ((0, 0), owners), leavers: BTreeSet::new() })].into(),
-            objects: [((0, 0), owners)].into(),
-            owners: vec![Owner::default(); owners],
+            manifests: [((0, 0), Manifest { live: ((0, 0), primaries), pending_deletions: BTreeSet::new() })]
+                .into(),
+            objects: [((0, 0), primaries)].into(),
+            primaries: vec![Primary::default(); primaries],
             ..Self::default()
         }
     }
 
-    fn step(&mut self, who: usize, outcome: Outcome, fault: Option<Fault>) {
-        let mut owner = self.owners[who].clone();
-        owner.step = if owner.has_drive {
-            self.work(&mut owner, who, outcome, fault)
+    fn step(&mut self, primary_index: usize, outcome: Outcome, fault: Option<Fault>) {
+        let mut primary = self.primaries[primary_index].clone();
+        primary.step = if primary.has_drive {
+            self.work(&mut primary, primary_index, outcome, fault)
         } else if outcome == Outcome::Done {
-            self.claim(&mut owner, who, fault)
+            self.claim(&mut primary, primary_index, fault)
         } else {
-            if outcome == Outcome::AnswerLost {
-                self.claim(&mut owner.clone(), who, fault);
+            if outcome == Outcome::ResponseLost {
+                self.claim(&mut primary.clone(), primary_index, fault);
             }
-            owner.step
+            primary.step
         };
-        self.owners[who] = owner;
+        self.primaries[primary_index] = primary;
     }
 
-    /// At most one owner gets through for each generation. Source: Lamport, "A fast mutual exclusion
+    /// At most one primary succeeds in claiming each epoch. Source: Lamport, "A fast mutual exclusion
     /// algorithm", 1987.
-    fn claim(&mut self, owner: &mut Owner, who: usize, fault: Option<Fault>) -> Step {
-        let generation = owner.generation;
-        match owner.step {
-            Step::FindLastMarker if self.markers.contains(&owner.marker) => {
-                owner.marker += 1;
+    fn claim(&mut self, primary: &mut Primary, primary_index: usize, fault: Option<Fault>) -> Step {
+        let epoch = primary.epoch;
+        match primary.step {
+            Step::FindLastMarker if self.markers.contains(&primary.marker) => {
+                primary.marker += 1;
                 Step::FindLastMarker
             }
             Step::FindLastMarker => {
-                owner.generation = owner.marker;
-                if fault == Some(Fault::StateReadBeforeMarker) {
-                    owner.state = self.states.values().next_back().cloned();
+                primary.epoch = primary.marker;
+                if fault == Some(Fault::ManifestReadBeforeMarker) {
+                    primary.manifest = self.manifests.values().next_back().cloned();
                 }
                 if fault == Some(Fault::ConditionalPut) { Step::PutMarker } else { Step::PutAsked }
             }
-            Step::PutAsked if usize::from(generation) <= self.owners.len() => {
-                self.asked.insert(generation, who);
+            Step::PutAsked if usize::from(epoch) <= self.primaries.len() => {
+                self.asked.insert(epoch, primary_index);
                 if fault == Some(Fault::ReadBackOnly) { Step::GetAsked } else { Step::GetTaken }
             }
-            Step::GetTaken if !self.taken.contains(&generation) => Step::PutTaken,
+            Step::GetTaken if !self.taken.contains(&epoch) => Step::PutTaken,
             Step::PutTaken => {
-                self.taken.insert(generation);
+                self.taken.insert(epoch);
                 Step::GetAsked
             }
-            Step::GetAsked if self.asked[&generation] == who => Step::PutMarker,
+            Step::GetAsked if self.asked[&epoch] == primary_index => Step::PutMarker,
             Step::GetTaken | Step::GetAsked => {
-                owner.generation += 1;
+                primary.epoch += 1;
                 Step::PutAsked
             }
             Step::PutMarker => {
-                self.markers.insert(owner.marker);
-                owner.marker += 1;
-                if owner.marker > generation { Step::GetState((generation - 1, 0)) } else { Step::PutMarker }
+                self.markers.insert(primary.marker);
+                primary.marker += 1;
+                if primary.marker > epoch { Step::GetManifest((epoch - 1, 0)) } else { Step::PutMarker }
             }
-            Step::GetState((of, number)) => match self.states.get(&(of, number)) {
-                Some(state) if fault != Some(Fault::StateReadBeforeMarker) => {
-                    owner.state = Some(state.clone());
-                    Step::GetState((of, number + 1))
+            Step::GetManifest((manifest_epoch, number)) => {
+                match self.manifests.get(&(manifest_epoch, number)) {
+                    Some(manifest) if fault != Some(Fault::ManifestReadBeforeMarker) => {
+                        primary.manifest = Some(manifest.clone());
+                        Step::GetManifest((manifest_epoch, number + 1))
+                    }
+                    _ if primary.manifest.is_none() => Step::GetManifest((manifest_epoch - 1, 0)),
+                    _ => {
+                        primary.has_drive = true;
+                        Step::PutObject
+                    }
                 }
-                _ if owner.state.is_none() => Step::GetState((of - 1, 0)),
-                _ => {
-                    owner.has_drive = true;
-                    Step::PutObject
-                }
-            },
-            _ => Step::Ended,
+            }
+            _ => Step::Stopped,
         }
     }
 
-    fn work(&mut self, owner: &mut Owner, who: usize, outcome: Outcome, fault: Option<Fault>) -> Step {
-        let name = (owner.generation, owner.round);
-        let state = owner.state.as_mut().expect("an owner has read a state");
-        let happens = outcome != Outcome::Failed;
+    fn work(
+        &mut self,
+        primary: &mut Primary,
+        primary_index: usize,
+        outcome: Outcome,
+        fault: Option<Fault>,
+    ) -> Step {
+        let name = (primary.epoch, primary.round);
+        let manifest = primary.manifest.as_mut().expect("the primary has read a manifest");
+        let takes_effect = outcome != Outcome::Failed;
         let is_done = outcome == Outcome::Done;
-        let checks_first = fault == Some(Fault::CheckBeforeState);
-        match owner.step {
+        let checks_first = fault == Some(Fault::CheckBeforeManifest);
+        match primary.step {
             Step::PutObject => {
-                self.objects.extend(happens.then_some((name, who)));
+                self.objects.extend(takes_effect.then_some((name, primary_index)));
                 if !is_done && fault != Some(Fault::UploadErrorIgnored) {
                     return Step::PutObject;
                 }
-                if checks_first { Step::Check } else { Step::PutState }
+                if checks_first { Step::Check } else { Step::PutManifest }
             }
-            Step::PutState => {
-                let mut next = State { live: (name, who), leavers: state.leavers.clone() };
-                next.leavers.insert(state.live.0);
-                self.states.extend(happens.then(|| (name, next.clone())));
+            Step::PutManifest => {
+                let mut next = Manifest {
+                    live: (name, primary_index),
+                    pending_deletions: manifest.pending_deletions.clone(),
+                };
+                next.pending_deletions.insert(manifest.live.0);
+                self.manifests.extend(takes_effect.then(|| (name, next.clone())));
                 if !is_done {
-                    return Step::PutState;
+                    return Step::PutManifest;
                 }
-                *state = next;
-                if checks_first || fault == Some(Fault::NoOwnerCheck) { Step::Delete } else { Step::Check }
+                *manifest = next;
+                if checks_first || fault == Some(Fault::NoFencingCheck) { Step::Delete } else { Step::Check }
             }
-            Step::Check if self.markers.contains(&(owner.generation + 1)) => Step::Ended,
-            Step::Check if checks_first => Step::PutState,
+            Step::Check if self.markers.contains(&(primary.epoch + 1)) => Step::Stopped,
+            Step::Check if checks_first => Step::PutManifest,
             Step::Check => Step::Delete,
             Step::Delete => {
                 if !is_done {
                     self.delete_unknown(name, fault);
                 }
-                let Some(leaver) = state.leavers.first().copied() else {
-                    owner.round += 1;
-                    return if owner.round < ROUNDS { Step::PutObject } else { Step::Ended };
+                let Some(deletion) = manifest.pending_deletions.first().copied() else {
+                    primary.round += 1;
+                    return if primary.round < ROUNDS { Step::PutObject } else { Step::Stopped };
                 };
-                if happens {
-                    self.objects.remove(&leaver);
+                if takes_effect {
+                    self.objects.remove(&deletion);
                 }
                 if is_done || fault == Some(Fault::DeletionErrorIgnored) {
-                    state.leavers.remove(&leaver);
-                    self.has_leaked |= self.objects.contains_key(&leaver);
+                    manifest.pending_deletions.remove(&deletion);
+                    self.has_leaked |= self.objects.contains_key(&deletion);
                 }
                 Step::Delete
             }
-            _ => Step::Ended,
+            _ => Step::Stopped,
         }
     }
 
-    /// The controls that delete "LIST minus known", when they miss the state `newest`.
+    /// Implements the injected bugs that delete every listed object that no known manifest references, while
+    /// overlooking the manifest `newest`.
     fn delete_unknown(&mut self, newest: Name, fault: Option<Fault>) {
-        let known: Vec<Name> = match fault {
-            Some(Fault::IncompleteList) => self.states.range(..newest).map(|(_, old)| old.live.0).collect(),
-            Some(Fault::StateErrorIgnored) => Vec::new(),
+        let referenced: Vec<Name> = match fault {
+            Some(Fault::IncompleteList) => {
+                self.manifests.range(..newest).map(|(_, old)| old.live.0).collect()
+            }
+            Some(Fault::ManifestErrorIgnored) => Vec::new(),
             _ => return,
         };
-        self.objects.retain(|name, _| name.0 > newest.0 || known.contains(name));
+        self.objects.retain(|name, _| name.0 > newest.0 || referenced.contains(name));
     }
 
-    /// Returns the promise that is broken.
-    fn broken(&self) -> Option<&'static str> {
-        let is_readable = |state: &State| self.objects.get(&state.live.0) == Some(&state.live.1);
-        let owners = self.owners.iter().filter(|owner| owner.has_drive);
-        let last = owners.clone().map(|owner| owner.generation).max();
-        let last = owners.filter(|owner| Some(owner.generation) == last);
-        if !last.filter_map(|owner| owner.state.as_ref()).all(is_readable) {
-            return Some("the last owner has lost an object");
+    /// Returns the invariant that is violated, if any.
+    fn violation(&self) -> Option<&'static str> {
+        let is_readable = |manifest: &Manifest| self.objects.get(&manifest.live.0) == Some(&manifest.live.1);
+        let primaries = self.primaries.iter().filter(|primary| primary.has_drive);
+        let last = primaries.clone().map(|primary| primary.epoch).max();
+        let last = primaries.filter(|primary| Some(primary.epoch) == last);
+        if !last.filter_map(|primary| primary.manifest.as_ref()).all(is_readable) {
+            return Some("the latest primary has lost an object");
         }
-        if !self.states.values().next_back().is_some_and(is_readable) {
-            return Some("the newest state has lost an object");
+        if !self.manifests.values().next_back().is_some_and(is_readable) {
+            return Some("the newest manifest has lost an object");
         }
         self.has_leaked.then_some("an object is never deleted")
     }
 }
 
-/// Tries all orders. Returns the number of different worlds, or the first one that breaks a promise.
-fn explore(owners: usize, fault: Option<Fault>) -> Result<usize, String> {
+/// Explores all interleavings. Returns the number of distinct worlds, or the first one that violates an
+/// invariant.
+fn explore(primaries: usize, fault: Option<Fault>) -> Result<usize, String> {
     let mut seen = HashSet::new();
-    let mut open = vec![World::new(owners)];
-    while let Some(world) = open.pop() {
-        if let Some(promise) = world.broken() {
-            return Err(format!("{promise}: {world:?}"));
+    let mut stack = vec![World::new(primaries)];
+    while let Some(world) = stack.pop() {
+        if let Some(invariant) = world.violation() {
+            return Err(format!("{invariant}: {world:?}"));
         }
-        for (who, outcome) in (0..owners).flat_map(|who| OUTCOMES.map(|outcome| (who, outcome))) {
+        for (primary_index, outcome) in
+            (0..primaries).flat_map(|primary_index| OUTCOMES.map(|outcome| (primary_index, outcome)))
+        {
             let mut next = world.clone();
-            next.step(who, outcome, fault);
+            next.step(primary_index, outcome, fault);
             if !seen.contains(&next) {
                 seen.insert(next.clone());
-                open.push(next);
+                stack.push(next);
             }
         }
     }
@@ -263,41 +283,41 @@ fn explore(owners: usize, fault: Option<Fault>) -> Result<usize, String> {
 }
 
 #[test]
-fn in_every_order_the_last_owner_has_its_objects() {
-    let owners = scaled(2).min(3) as usize;
-    println!("{} worlds", explore(owners, None).expect("no promise is broken"));
+fn latest_primary_keeps_its_objects_in_every_interleaving() {
+    let primaries = scaled(2).min(3) as usize;
+    println!("{} worlds", explore(primaries, None).expect("no invariant is violated"));
 }
 
 #[test]
-fn four_owners_in_random_orders_lose_no_object() {
+fn four_primaries_in_random_interleavings_lose_nothing() {
     let mut random = Random::seeded();
     for _ in 0..scaled(500) {
         let mut world = World::new(4);
         for _ in 0..40 {
-            let who = random.below(4) as usize;
+            let primary_index = random.below(4) as usize;
             for _ in 0..=random.below(8) {
-                let outcome = if random.once_in(5) { *random.one_of(&OUTCOMES) } else { Outcome::Done };
-                world.step(who, outcome, None);
-                assert_eq!(world.broken(), None, "{world:?}");
+                let outcome = if random.one_in(5) { *random.choose(&OUTCOMES) } else { Outcome::Done };
+                world.step(primary_index, outcome, None);
+                assert_eq!(world.violation(), None, "{world:?}");
             }
         }
     }
 }
 
 #[test]
-fn the_model_finds_the_faults_of_other_programs() {
+fn model_detects_known_bugs() {
     for fault in [
-        Fault::NoOwnerCheck,
-        Fault::CheckBeforeState,
-        Fault::StateReadBeforeMarker,
+        Fault::NoFencingCheck,
+        Fault::CheckBeforeManifest,
+        Fault::ManifestReadBeforeMarker,
         Fault::IncompleteList,
-        Fault::StateErrorIgnored,
+        Fault::ManifestErrorIgnored,
         Fault::UploadErrorIgnored,
         Fault::DeletionErrorIgnored,
         Fault::ConditionalPut,
         Fault::ReadBackOnly,
     ] {
-        let Err(found) = explore(2, Some(fault)) else { panic!("{fault:?} is not found") };
+        let Err(found) = explore(2, Some(fault)) else { panic!("{fault:?} was not detected") };
         println!("{fault:?}: {found}");
     }
 }

@@ -1,4 +1,4 @@
-//! Stamps of folders after a restart, and after a restore from a backup.
+//! Tests folder change tokens after a restart, and after a restore from a backup.
 
 use super::{ROOT, create, name};
 use larder_core::{Error, ErrorKind, NodeId, NodeKind, Result, Timestamp};
@@ -9,16 +9,16 @@ use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// An index whose feed can lose its beginning, and whose disk can be full or unreadable.
+/// An index that can lose the start of its change feed, and whose disk can be full or unreadable.
 #[derive(Default)]
-struct Worn {
+struct FlakyKv {
     kv: MemoryKv,
     has_lost_feed: AtomicBool,
     is_full: AtomicBool,
     is_unreadable: AtomicBool,
 }
 
-impl Kv for Worn {
+impl Kv for FlakyKv {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         if self.is_unreadable.load(Ordering::Relaxed) {
             return Err(Error::corrupt("the disk is unreadable"));
@@ -33,103 +33,104 @@ impl Kv for Worn {
     }
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
         if self.has_lost_feed.swap(false, Ordering::Relaxed) {
-            return Err(Error::conflict("the feed begins again"));
+            return Err(Error::conflict("the feed was reset"));
         }
         self.kv.changes(after, limit)
     }
 
-    larder_store::forward_kv!(this => this.kv; scan, wait_durable, now);
+    larder_store::forward_kv!(this => this.kv; scan, wait_durable, latest_cursor);
 }
 
-fn open(kv: &Arc<Worn>) -> KvCatalog {
+fn open(kv: &Arc<FlakyKv>) -> KvCatalog {
     KvCatalog::open(kv.clone(), Timestamp(0), (0, 0)).expect("the catalog opens")
 }
 
-fn make(catalog: &KvCatalog, parent: NodeId, name: &str, kind: NodeKind) -> NodeId {
+fn create_node(catalog: &KvCatalog, parent: NodeId, name: &str, kind: NodeKind) -> NodeId {
     let id = catalog.new_id().expect("an id is reserved");
     let ops = vec![create(id, parent, name, kind, false)];
     let at = Timestamp(0);
-    let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process };
-    catalog.commit(commit).expect("the node is made");
+    let commit = Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
+    catalog.commit(commit).expect("the node is created");
     id
 }
 
-fn stamps(catalog: &KvCatalog, folders: [NodeId; 2], at_us: i64) -> Vec<u64> {
-    catalog.stamps(&folders, Timestamp(at_us * 1000)).expect("folders have stamps")
+fn tokens(catalog: &KvCatalog, folders: [NodeId; 2], at_us: i64) -> Vec<u64> {
+    catalog.change_tokens(&folders, Timestamp(at_us * 1000)).expect("the folders have change tokens")
 }
 
 #[test]
-fn only_folders_with_late_changes_get_new_stamps_at_a_restart() {
-    let kv = Arc::new(Worn::default());
+fn restart_renews_only_unpersisted_tokens() {
+    let kv = Arc::new(FlakyKv::default());
     let catalog = open(&kv);
-    let folders = ["quiet", "busy"].map(|name| make(&catalog, ROOT, name, NodeKind::Folder));
-    stamps(&catalog, folders, 100);
-    make(&catalog, folders[1], "file", NodeKind::File);
-    let before = stamps(&catalog, folders, 200);
+    let folders = ["quiet", "busy"].map(|name| create_node(&catalog, ROOT, name, NodeKind::Folder));
+    tokens(&catalog, folders, 100);
+    create_node(&catalog, folders[1], "file", NodeKind::File);
+    let before = tokens(&catalog, folders, 200);
     drop(catalog);
-    let after = stamps(&open(&kv), folders, 300);
+    let after = tokens(&open(&kv), folders, 300);
     assert_eq!(after[0], before[0]);
-    assert!(after[1] > before[1], "the stamp was not stored, and must not stand for other content");
+    assert!(after[1] > before[1], "an unpersisted token must not be reused for different content");
 }
 
 #[test]
-fn without_the_feed_all_folders_count_as_changed() {
-    let kv = Arc::new(Worn::default());
+fn losing_the_feed_invalidates_all_tokens() {
+    let kv = Arc::new(FlakyKv::default());
     let catalog = open(&kv);
-    let folders = ["a", "b"].map(|name| make(&catalog, ROOT, name, NodeKind::Folder));
-    let before = stamps(&catalog, folders, 100);
+    let folders = ["a", "b"].map(|name| create_node(&catalog, ROOT, name, NodeKind::Folder));
+    let before = tokens(&catalog, folders, 100);
     kv.has_lost_feed.store(true, Ordering::Relaxed);
-    let after = stamps(&catalog, folders, 100);
+    let after = tokens(&catalog, folders, 100);
     assert!(after.iter().zip(&before).all(|(after, before)| after > before), "{before:?} {after:?}");
-    assert_eq!(stamps(&catalog, folders, 200), after);
+    assert_eq!(tokens(&catalog, folders, 200), after);
 }
 
 #[test]
-fn folders_have_stamps_on_a_full_disk() {
-    let kv = Arc::new(Worn::default());
+fn tokens_work_on_a_full_disk() {
+    let kv = Arc::new(FlakyKv::default());
     let catalog = open(&kv);
-    let folders = ["a", "b"].map(|name| make(&catalog, ROOT, name, NodeKind::Folder));
+    let folders = ["a", "b"].map(|name| create_node(&catalog, ROOT, name, NodeKind::Folder));
     kv.is_full.store(true, Ordering::Relaxed);
-    let first = stamps(&catalog, folders, 100);
-    assert_eq!(stamps(&catalog, folders, 200), first);
+    let first = tokens(&catalog, folders, 100);
+    assert_eq!(tokens(&catalog, folders, 200), first);
     kv.is_full.store(false, Ordering::Relaxed);
-    make(&catalog, folders[0], "file", NodeKind::File);
-    assert!(stamps(&catalog, folders, 300)[0] > first[0]);
+    create_node(&catalog, folders[0], "file", NodeKind::File);
+    assert!(tokens(&catalog, folders, 300)[0] > first[0]);
 }
 
 #[test]
-fn a_reader_that_fails_misses_no_change() {
-    let kv = Arc::new(Worn::default());
+fn failed_read_misses_no_change() {
+    let kv = Arc::new(FlakyKv::default());
     let catalog = open(&kv);
-    let folders = ["a", "b"].map(|name| make(&catalog, ROOT, name, NodeKind::Folder));
-    let before = stamps(&catalog, folders, 100);
-    make(&catalog, folders[0], "file", NodeKind::File);
+    let folders = ["a", "b"].map(|name| create_node(&catalog, ROOT, name, NodeKind::Folder));
+    let before = tokens(&catalog, folders, 100);
+    create_node(&catalog, folders[0], "file", NodeKind::File);
     kv.is_unreadable.store(true, Ordering::Relaxed);
-    assert!(catalog.stamps(&folders, Timestamp(0)).is_err());
+    assert!(catalog.change_tokens(&folders, Timestamp(0)).is_err());
     kv.is_unreadable.store(false, Ordering::Relaxed);
-    assert!(stamps(&catalog, folders, 200)[0] > before[0]);
+    assert!(tokens(&catalog, folders, 200)[0] > before[0]);
 }
 
 #[test]
-fn a_purged_folder_leaves_no_stamp() {
-    let kv = Arc::new(Worn::default());
+fn purge_deletes_the_folder_token() {
+    let kv = Arc::new(FlakyKv::default());
     let catalog = open(&kv);
-    let folder = make(&catalog, ROOT, "folder", NodeKind::Folder);
-    let stored = || kv.scan(b"S", None, usize::MAX).expect("the index answers").len();
-    stamps(&catalog, [ROOT, folder], 100);
+    let folder = create_node(&catalog, ROOT, "folder", NodeKind::Folder);
+    let stored = || kv.scan(b"S", None, usize::MAX).expect("the index lookup succeeds").len();
+    tokens(&catalog, [ROOT, folder], 100);
     assert_eq!(stored(), 0);
-    // Enough changes for the stamps to be stored.
+    // Make enough changes for the change tokens to be persisted.
     for i in 0..5000 {
-        make(&catalog, folder, &format!("{i}"), NodeKind::File);
+        create_node(&catalog, folder, &format!("{i}"), NodeKind::File);
     }
-    stamps(&catalog, [ROOT, folder], 200);
+    tokens(&catalog, [ROOT, folder], 200);
     assert_eq!(stored(), 2);
     let before = Timestamp(i64::MAX);
-    let unlink = Op::Unlink { parent: ROOT, name: name("folder"), what: Unlink::Tree };
+    let unlink = Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::Tree };
     for op in [unlink, Op::PurgeHistory { before, interim_before: before, limit: 10_000 }] {
         let at = Timestamp(0);
         let ops = vec![op];
-        let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process };
+        let commit =
+            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
         catalog.commit(commit).expect("the folder is removed");
     }
     assert_eq!(stored(), 1, "only the root is left");

@@ -1,9 +1,9 @@
-//! The promises of every chunk store.
+//! The guarantees of every chunk store.
 
 use super::ChunkCase;
 use bytes::Bytes;
 use larder_core::{ChunkId, ErrorKind, chunker};
-use larder_store::chunks::{ChunkStore, Put};
+use larder_store::chunks::{ChunkStore, PutOutcome};
 
 pub(super) const CASES: &[ChunkCase] = &[
     ("stored chunks are returned", stored_chunks_are_returned),
@@ -11,10 +11,10 @@ pub(super) const CASES: &[ChunkCase] = &[
     ("a second put writes nothing", a_second_put_writes_nothing),
     ("chunks can be stored together", chunks_can_be_stored_together),
     ("missing returns absent chunks in order", missing_returns_absent_chunks_in_order),
-    ("writers of one chunk do not disturb each other", writers_do_not_disturb_each_other),
+    ("concurrent writers of one chunk do not interfere", concurrent_writers_do_not_interfere),
 ];
 
-/// Bytes that do not compress.
+/// Returns incompressible bytes.
 fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
@@ -33,14 +33,14 @@ fn stored_chunks_are_returned(store: &dyn ChunkStore) {
     let lease = store.lease();
     for body in bodies() {
         let put = store.put(&lease, &ChunkId::from_body(&body), &body).expect("the content is stored");
-        assert!(matches!(put, Put::New { .. }), "{} bytes", body.len());
+        assert!(matches!(put, PutOutcome::New { .. }), "{} bytes", body.len());
     }
     let check = || {
         for body in bodies() {
             let id = ChunkId::from_body(&body);
             store.prefetch(&[id]);
-            let near = store.try_get(&id);
-            assert!(near.is_none_or(|found| found == body), "{} bytes in memory", body.len());
+            let cached = store.try_get(&id);
+            assert!(cached.is_none_or(|found| found == body), "{} bytes in memory", body.len());
             let found = store.get(&id).expect("chunk exists");
             assert!(found == body, "{} bytes", body.len());
             let lengths = store.lengths(&[id, ChunkId([9; 32])]).expect("store is readable");
@@ -63,17 +63,20 @@ fn a_missing_chunk_is_not_found(store: &dyn ChunkStore) {
 fn a_second_put_writes_nothing(store: &dyn ChunkStore) {
     let body = noise(1, 10_000);
     let id = ChunkId::from_body(&body);
-    assert!(matches!(store.put(&store.lease(), &id, &body).expect("the content is stored"), Put::New { .. }));
-    assert_eq!(store.put(&store.lease(), &id, &body).expect("chunk is stored"), Put::Known);
+    assert!(matches!(
+        store.put(&store.lease(), &id, &body).expect("the content is stored"),
+        PutOutcome::New { .. }
+    ));
+    assert_eq!(store.put(&store.lease(), &id, &body).expect("chunk is stored"), PutOutcome::Duplicate);
     store.sync().expect("the log is durable");
-    assert_eq!(store.put(&store.lease(), &id, &body).expect("chunk is stored"), Put::Known);
+    assert_eq!(store.put(&store.lease(), &id, &body).expect("chunk is stored"), PutOutcome::Duplicate);
 }
 
 fn chunks_can_be_stored_together(store: &dyn ChunkStore) {
     let lease = store.lease();
     let chunk = |body: Vec<u8>| (ChunkId::from_body(&body), Bytes::from(body));
     let chunks: Vec<(ChunkId, Bytes)> = bodies().into_iter().map(chunk).collect();
-    // The store has one of them already, and all of them the second time.
+    // On the first call the store already has one of the chunks, and on the second it has all of them.
     store.put(&lease, &chunks[3].0, &chunks[3].1).expect("the content is stored");
     for _ in 0..2 {
         store.put_all(&lease, &chunks).expect("the contents are stored");
@@ -90,12 +93,12 @@ fn missing_returns_absent_chunks_in_order(store: &dyn ChunkStore) {
     for (id, body) in ids.iter().zip(&bodies).step_by(3) {
         store.put(&lease, id, body).expect("the content is stored");
     }
-    let lacking: Vec<ChunkId> = (0..20).filter(|i| i % 3 != 0).map(|i| ids[i]).collect();
-    assert_eq!(store.missing(&ids).expect("store is readable"), lacking);
+    let absent: Vec<ChunkId> = (0..20).filter(|i| i % 3 != 0).map(|i| ids[i]).collect();
+    assert_eq!(store.missing(&ids).expect("store is readable"), absent);
     assert_eq!(store.missing(&[]).expect("store is readable"), []);
 }
 
-fn writers_do_not_disturb_each_other(store: &dyn ChunkStore) {
+fn concurrent_writers_do_not_interfere(store: &dyn ChunkStore) {
     std::thread::scope(|scope| {
         for writer in 0..4u64 {
             scope.spawn(move || {

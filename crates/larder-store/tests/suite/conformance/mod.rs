@@ -1,10 +1,11 @@
-//! Conformance tests: the promises of every backend.
+//! Conformance tests for the guarantees that every backend must provide.
 //!
-//! A case takes an empty store or catalog and panics where a promise is broken. A backend's tests call
-//! [`chunk_store`] or [`catalog`] with a function that makes an empty one.
+//! Each case takes an empty store or catalog and panics if a guarantee is violated. A backend's tests call
+//! [`chunk_store`] or [`catalog`] with a function that creates an empty instance.
 
 mod attributes;
 mod authors;
+mod change_tokens;
 mod chunks;
 mod commits;
 mod drafts;
@@ -12,26 +13,26 @@ mod history;
 mod locks;
 mod names;
 mod quota;
-mod stamps;
 mod versioned_records;
 
 use larder_core::{
-    ChunkId, ErrorKind, Extent, Head, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp,
+    ChunkId, ErrorKind, Extent, Location, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result,
+    Timestamp,
 };
 use larder_store::catalog::{
-    Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Durability, Expect, KnownSize, NewNode, Op,
+    Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Durability, Expect, NewNode, Op, SizeEstimate,
 };
 use larder_store::chunks::ChunkStore;
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// Runs every case of a chunk store, each on a new one.
+/// Runs every chunk store case, each on a new store.
 pub fn chunk_store<S: ChunkStore + 'static>(mut make: impl FnMut() -> S) {
     shared_chunk_store(|| Arc::new(make()));
 }
 
-/// Does the same for a chunk store that its maker shares, as a [`ProjectStore`](larder_store::ProjectStore)
-/// does.
+/// Like `chunk_store`, for a store that is handed out in an `Arc`, as by a
+/// [`ProjectStore`](larder_store::ProjectStore).
 pub fn shared_chunk_store(mut make: impl FnMut() -> Arc<dyn ChunkStore>) {
     for (name, case) in chunks::CASES {
         println!("{name}");
@@ -39,7 +40,7 @@ pub fn shared_chunk_store(mut make: impl FnMut() -> Arc<dyn ChunkStore>) {
     }
 }
 
-/// Runs every case of a catalog, each on a new one.
+/// Runs every catalog case, each on a new catalog.
 pub fn catalog<C: Catalog>(mut make: impl FnMut() -> C) {
     let cases = [
         names::CASES,
@@ -51,7 +52,7 @@ pub fn catalog<C: Catalog>(mut make: impl FnMut() -> C) {
         locks::CASES,
         versioned_records::CASES,
         quota::CASES,
-        stamps::CASES,
+        change_tokens::CASES,
     ];
     for (name, case) in cases.concat() {
         println!("{name}");
@@ -64,7 +65,7 @@ const ROOT: NodeId = NodeId::ROOT;
 type ChunkCase = (&'static str, fn(&dyn ChunkStore));
 type Case = (&'static str, fn(&Session<'_>));
 
-/// One user of a catalog, with a clock that goes on by one nanosecond a commit.
+/// One user of a catalog, with a clock that advances by one nanosecond per commit.
 struct Session<'a> {
     catalog: &'a dyn Catalog,
     clock: Cell<i64>,
@@ -75,21 +76,28 @@ impl Session<'_> {
         self.run_if(Vec::new(), ops)
     }
 
-    fn run_if(&self, expect: Vec<Expect>, ops: Vec<Op>) -> Result<Committed> {
+    fn run_if(&self, preconditions: Vec<Expect>, ops: Vec<Op>) -> Result<Committed> {
         self.clock.set(self.clock.get() + 1);
-        let at = Timestamp(self.clock.get());
-        self.catalog.commit(Commit { at, op_id: None, expect, ops, durability: Durability::Power })
+        let now = Timestamp(self.clock.get());
+        self.catalog.commit(Commit {
+            at: now,
+            op_id: None,
+            preconditions,
+            ops,
+            durability: Durability::Power,
+        })
     }
 
-    fn done(&self, op: Op) -> Committed {
+    fn apply(&self, op: Op) -> Committed {
         self.run(vec![op]).expect("the operation succeeds")
     }
 
-    /// The kind that `op` fails with; nothing has changed then.
-    fn refused(&self, op: Op) -> ErrorKind {
-        let before = (self.counts(), self.now());
+    /// Asserts that `op` fails without changing anything, and returns the error kind.
+    fn expect_rejection(&self, op: Op) -> ErrorKind {
+        let before = (self.counts(), self.latest_cursor());
         let kind = self.run(vec![op]).expect_err("the operation fails").kind();
-        // The end of the feed may have moved on: a database numbers refused commits, too.
+        // Compare changes rather than cursors, because in a database backend even a rejected commit may
+        // advance the cursor.
         assert_eq!((self.counts(), self.changes_after(&before.1)), (before.0, Vec::new()));
         kind
     }
@@ -99,40 +107,40 @@ impl Session<'_> {
     }
 
     fn counts(&self) -> Counts {
-        self.catalog.counts().expect("the catalog answers")
+        self.catalog.counts().expect("the catalog is readable")
     }
 
-    fn known_size(&self) -> KnownSize {
-        self.catalog.known_size().expect("the catalog answers")
+    fn estimate_size(&self) -> SizeEstimate {
+        self.catalog.estimate_size().expect("the catalog is readable")
     }
 
-    fn now(&self) -> Cursor {
-        self.catalog.now().expect("the catalog answers")
+    fn latest_cursor(&self) -> Cursor {
+        self.catalog.latest_cursor().expect("the catalog is readable")
     }
 
     fn changes_after(&self, cursor: &Cursor) -> Vec<CatalogChange> {
         self.catalog.changes(cursor, usize::MAX).expect("the feed is readable").0
     }
 
-    fn make(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
+    fn create_node(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
         let id = self.new_id();
-        self.done(create(id, parent, text, kind));
+        self.apply(create(id, parent, text, kind));
         id
     }
 
     fn file(&self, parent: NodeId, text: &str) -> NodeId {
-        self.make(parent, text, NodeKind::File)
+        self.create_node(parent, text, NodeKind::File)
     }
 
     fn folder(&self, parent: NodeId, text: &str) -> NodeId {
-        self.make(parent, text, NodeKind::Folder)
+        self.create_node(parent, text, NodeKind::Folder)
     }
 
     fn node(&self, id: NodeId) -> Node {
         self.catalog.node(id).expect("the node exists")
     }
 
-    fn at(&self, parent: NodeId, text: &str) -> Option<NodeId> {
+    fn lookup(&self, parent: NodeId, text: &str) -> Option<NodeId> {
         match self.catalog.lookup(parent, &name(text)) {
             Ok(node) => Some(node.id),
             Err(error) => {
@@ -152,13 +160,13 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("the name is valid")
 }
 
-fn place(parent: NodeId, text: &str) -> Location {
+fn location(parent: NodeId, text: &str) -> Location {
     (parent, name(text))
 }
 
 fn new_node(id: NodeId, kind: NodeKind) -> NewNode {
     let content = match kind {
-        NodeKind::File => NodeContent::File(Head::default()),
+        NodeKind::File => NodeContent::File(ManifestRoot::default()),
         NodeKind::Symlink => NodeContent::Target(b"over/there".to_vec()),
         NodeKind::CharDevice | NodeKind::BlockDevice => NodeContent::Device(0x0103),
         NodeKind::Folder | NodeKind::Fifo | NodeKind::Socket => NodeContent::None,
@@ -170,12 +178,12 @@ fn create(id: NodeId, parent: NodeId, text: &str, kind: NodeKind) -> Op {
     Op::Create { parent, name: name(text), node: Box::new(new_node(id, kind)) }
 }
 
-fn head(size_bytes: u64) -> Head {
+fn manifest_root(size_bytes: u64) -> ManifestRoot {
     let id = ChunkId::from_body(&size_bytes.to_le_bytes());
     let extents = vec![Extent { id, len_bytes: size_bytes }];
-    Head { size_bytes, allocated_bytes: size_bytes, depth: 0, extents }
+    ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 0, extents }
 }
 
 fn set_content(node: NodeId, size_bytes: u64) -> Op {
-    Op::SetContent { node, head: head(size_bytes), mtime: Timestamp(-5), interim: None, base: None }
+    Op::SetContent { node, root: manifest_root(size_bytes), mtime: Timestamp(-5), interim: None, base: None }
 }

@@ -1,12 +1,12 @@
-//! Damaged files: an index in any state is rebuilt, a damaged record is detected, and everything else stays
-//! readable.
+//! Corrupt files: the index is rebuilt whatever state it is in, corrupt records are detected, and everything
+//! else stays readable.
 
 use super::fixture::*;
 use larder_core::{ChunkId, ErrorKind, Manifest, Name, NodeContent, NodeId, NodeKind, Timestamp};
 use larder_store::catalog::{NewNode, XattrMode};
 use larder_store::kv::Kv;
 use larder_store::log::{IoOperation, LogSettings, LogStore};
-use larder_store::{Catalog, ChunkStore, Commit, Durability, KvCatalog, Op, Put};
+use larder_store::{Catalog, ChunkStore, Commit, Durability, KvCatalog, Op, PutOutcome};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ fn fill(store: &Arc<LogStore>, count: u64) {
     }
 }
 
-fn rebuilt_after(damage: impl Fn(&Path)) {
+fn assert_rebuilt_after(damage: impl Fn(&Path)) {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     fill(&store, 300);
@@ -29,7 +29,8 @@ fn rebuilt_after(damage: impl Fn(&Path)) {
         let digest = store.digest().expect("the index is readable");
         drop(store);
         damage(folder.path());
-        let store = LogStore::open(folder.path(), SMALL, &boot("second boot")).expect("the store opens");
+        let store =
+            LogStore::open(folder.path(), SMALL, &log_deps_for_boot("second boot")).expect("the store opens");
         assert_eq!(store.digest().expect("the index is readable"), digest);
         assert!(store.was_rebuilt());
         store
@@ -40,14 +41,14 @@ fn rebuilt_after(damage: impl Fn(&Path)) {
 
 #[test]
 fn missing_index_files_cause_a_rebuild() {
-    rebuilt_after(|folder| fs::remove_file(&index_files(folder)[0]).expect("the file is deleted"));
-    rebuilt_after(|folder| fs::remove_dir_all(folder.join("index")).expect("the folder is deleted"));
+    assert_rebuilt_after(|folder| fs::remove_file(&index_files(folder)[0]).expect("the file is deleted"));
+    assert_rebuilt_after(|folder| fs::remove_dir_all(folder.join("index")).expect("the folder is deleted"));
 }
 
 #[test]
 fn truncated_index_is_rebuilt() {
     for part in [0, 3, 10] {
-        rebuilt_after(|folder| {
+        assert_rebuilt_after(|folder| {
             let file =
                 fs::OpenOptions::new().write(true).open(&index_files(folder)[0]).expect("the file opens");
             file.set_len(file.metadata().expect("the file exists").len() * part / 11)
@@ -59,7 +60,7 @@ fn truncated_index_is_rebuilt() {
 #[test]
 fn index_with_a_flipped_bit_is_rebuilt() {
     for key in (0..300).step_by(60) {
-        rebuilt_after(|folder| {
+        assert_rebuilt_after(|folder| {
             let value = noise(key, 200);
             let damaged = index_files(folder).into_iter().filter(|path| {
                 let mut bytes = fs::read(path).expect("the file is read");
@@ -75,26 +76,28 @@ fn index_with_a_flipped_bit_is_rebuilt() {
 
 #[test]
 fn damaged_superblock_is_rebuilt() {
-    rebuilt_after(|folder| fs::write(folder.join("superblock"), b"nonsense").expect("the file is written"));
+    assert_rebuilt_after(|folder| {
+        fs::write(folder.join("superblock"), b"nonsense").expect("the file is written")
+    });
 }
 
 #[test]
-fn chunks_that_change_after_their_check_are_not_returned() {
+fn chunks_corrupted_after_verification_are_not_returned() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let bodies: Vec<_> = (0..3).map(|seed| noise(seed, 300_000)).collect();
     let ids: Vec<_> = bodies.iter().map(|body| put(&store, body)).collect();
-    let at_hand = |which: usize| (0..100).find_map(|_| store.try_get(&ids[which]));
+    let cached = |index: usize| (0..100).find_map(|_| store.try_get(&ids[index]));
     for _ in 0..3 {
-        (0..3).for_each(|which| assert!(at_hand(which).expect("the data is in memory") == bodies[which]));
+        (0..3).for_each(|index| assert!(cached(index).expect("the data is in memory") == bodies[index]));
     }
     let path = folder.path().join("segments/00000001");
     let mut segment = fs::read(&path).expect("the segment is read");
-    let place = |body: &[u8]| {
+    let offset_of = |body: &[u8]| {
         segment.windows(64).position(|bytes| *bytes == body[..64]).expect("the chunk is stored")
     };
-    let [first, second, third] = [0, 1, 2].map(|which| place(&bodies[which]));
-    // One flipped bit in the first chunk, and in place of the second one an intact record of another chunk.
+    let [first, second, third] = [0, 1, 2].map(|index| offset_of(&bodies[index]));
+    // Flip one bit in the first chunk, and overwrite the second with the intact record of another chunk.
     segment[first + 200_000] ^= 4;
     segment.copy_within(third - 64..third + bodies[2].len(), second - 64);
     fs::write(&path, segment).expect("the file is written");
@@ -102,11 +105,11 @@ fn chunks_that_change_after_their_check_are_not_returned() {
         assert_eq!(store.try_get(id), None);
         assert_eq!(store.get(id).expect_err("the chunk is damaged").kind(), ErrorKind::Corrupt);
     }
-    assert!(at_hand(2).expect("the data is in memory") == bodies[2]);
+    assert!(cached(2).expect("the data is in memory") == bodies[2]);
 }
 
 #[test]
-fn store_of_another_version_is_refused() {
+fn rejects_an_unknown_format_version() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     drop(open(folder.path()));
     let path = folder.path().join("superblock");
@@ -115,18 +118,18 @@ fn store_of_another_version_is_refused() {
     let crc = crc32c::crc32c(&bytes[..124]);
     bytes[124..].copy_from_slice(&crc.to_le_bytes());
     fs::write(&path, bytes).expect("the file is written");
-    let error = LogStore::open(folder.path(), SMALL, &parts()).err().expect("the call is refused");
+    let error = LogStore::open(folder.path(), SMALL, &log_deps()).err().expect("the call is rejected");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
 }
 
 #[test]
-fn flipped_bit_of_a_body_is_found_and_healed_by_a_new_put() {
+fn corrupt_chunk_is_detected_and_repaired_by_a_put() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     fill(&store, 150);
     let bad = ChunkId::from_body(&noise(70, 10_000));
     let body = noise(70, 10_000);
-    flip(folder.path(), &body[..64], 5000);
+    flip_bit(folder.path(), &body[..64], 5000);
     assert_eq!(store.get(&bad).expect_err("the chunk is damaged").kind(), ErrorKind::Corrupt);
     assert_eq!(store.try_get(&bad), None, "damaged");
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
@@ -141,10 +144,10 @@ fn flipped_bit_of_a_body_is_found_and_healed_by_a_new_put() {
     assert_eq!(store.get(&bad).expect_err("the chunk is damaged").kind(), ErrorKind::Corrupt);
     assert!(matches!(
         store.put(&store.lease(), &bad, &body).expect("the content is stored"),
-        Put::New { .. }
+        PutOutcome::New { .. }
     ));
     let check = |store: &Arc<LogStore>| {
-        assert_eq!(store.get(&bad).expect("the chunk is whole again"), body);
+        assert_eq!(store.get(&bad).expect("the chunk is repaired"), body);
         assert!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged.is_empty());
         assert_eq!(store.stats().expect("the store is readable").quarantined, 0);
     };
@@ -157,19 +160,19 @@ fn flipped_bit_of_a_body_is_found_and_healed_by_a_new_put() {
 }
 
 #[test]
-fn damaged_page_of_a_manifest_does_not_stop_collections() {
+fn damaged_manifest_page_does_not_stop_gc() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let (store, trace) = with_trace(folder.path());
+    let (store, trace) = open_with_trace(folder.path());
     let catalog = KvCatalog::open(store.kv(), Timestamp(0), (0, 0)).expect("the catalog opens");
     let mut page = None;
     for (file, chunks) in [("long", 100), ("short", 3)] {
         let mut manifest = Manifest::default();
         (0..chunks).for_each(|i| manifest.push(put(&store, &noise(i, 300 + chunks as usize)), 300 + chunks));
-        let head = manifest.to_head(|id, bytes| {
+        let root = manifest.to_root(|id, bytes| {
             page = Some((id, bytes.to_vec()));
             store.put(&store.lease(), &id, bytes).map(drop)
         });
-        let content = NodeContent::File(head.expect("the manifest is stored"));
+        let content = NodeContent::File(root.expect("the manifest is stored"));
         let id = catalog.new_id().expect("an id is reserved");
         let node = NewNode {
             id,
@@ -187,14 +190,14 @@ fn damaged_page_of_a_manifest_does_not_stop_collections() {
             .commit(Commit {
                 at: Timestamp(1),
                 op_id: None,
-                expect: Vec::new(),
+                preconditions: Vec::new(),
                 ops,
                 durability: Durability::Process,
             })
             .expect("the change is committed");
     }
     let (id, bytes) = page.expect("the long file has one");
-    flip(folder.path(), &noise(99, 400)[..64], 0);
+    flip_bit(folder.path(), &noise(99, 400)[..64], 0);
     assert_eq!(
         store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged,
         [ChunkId::from_body(&noise(99, 400))]
@@ -202,8 +205,9 @@ fn damaged_page_of_a_manifest_does_not_stop_collections() {
     let collect = || store.collect(|mark| catalog.mark(&*store, |id| mark(id)), &mut |_| ());
     assert_eq!(collect().expect("the garbage is collected").chunks, 0, "damaged bodies are not pages");
     store.checkpoint().expect("the index is written");
-    // The payload follows the header, which contains the id, whether it is compressed or not.
-    flip(folder.path(), &id.0, 60);
+    // Damage the page's payload. Find it through the id in the preceding header, which works whether or not
+    // the payload is compressed.
+    flip_bit(folder.path(), &id.0, 60);
     assert!(collect().is_err(), "damage that no scrub has confirmed may be in memory only");
     assert_eq!(
         store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged,
@@ -211,33 +215,33 @@ fn damaged_page_of_a_manifest_does_not_stop_collections() {
     );
     let collected = collect().expect("the garbage is collected");
     assert_eq!(
-        (collected.chunks, collected.unread_pages),
+        (collected.chunks, collected.unreadable_pages),
         (0, 1),
         "chunks of an unreadable page may be in use"
     );
     trace.fail(IoOperation::Read, 0, 1, 5);
-    assert_eq!(collect().expect("an unreadable disk does not stop it either").unread_pages, 1);
-    trace.heal();
+    assert_eq!(collect().expect("an unreadable disk does not stop it either").unreadable_pages, 1);
+    trace.clear_faults();
     // Undo the damage, as if it had been caused by a bad cable.
-    flip(folder.path(), &id.0, 60);
-    flip(folder.path(), &noise(99, 400)[1..64], -1);
+    flip_bit(folder.path(), &id.0, 60);
+    flip_bit(folder.path(), &noise(99, 400)[1..64], -1);
     assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged, []);
     let collected = collect().expect("the garbage is collected");
-    assert_eq!((collected.chunks, collected.unread_pages), (0, 0));
-    assert!((0..100).all(|i| store.get(&ChunkId::from_body(&noise(i, 400))).is_ok()), "the file reads");
-    assert_eq!(store.get(&id).expect("the chunk is whole again"), bytes);
+    assert_eq!((collected.chunks, collected.unreadable_pages), (0, 0));
+    assert!((0..100).all(|i| store.get(&ChunkId::from_body(&noise(i, 400))).is_ok()), "the file is readable");
+    assert_eq!(store.get(&id).expect("the chunk is repaired"), bytes);
 }
 
 #[test]
-fn chunk_behind_a_damaged_header_is_stored_again_by_scrub() {
+fn scrub_rewrites_a_chunk_with_a_damaged_header() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     fill(&store, 150);
     let digest = store.digest().expect("the index is readable");
-    flip(folder.path(), &noise(70, 10_000)[..64], -60);
+    flip_bit(folder.path(), &noise(70, 10_000)[..64], -60);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
     assert_eq!((scrubbed.chunks, scrubbed.damaged.len(), scrubbed.damaged_records), (150, 0, 1));
-    assert_ne!(store.digest().expect("the index is readable"), digest, "the chunk has another place");
+    assert_ne!(store.digest().expect("the index is readable"), digest, "the chunk has moved");
     store.close().expect("the store is closed");
     drop(store);
     fs::remove_dir_all(folder.path().join("index")).expect("the folder is deleted");
@@ -255,7 +259,7 @@ fn damaged_header_loses_only_its_own_record() {
     fill(&store, 150);
     store.close().expect("the store is closed");
     drop(store);
-    flip(folder.path(), &noise(70, 10_000)[..64], -60);
+    flip_bit(folder.path(), &noise(70, 10_000)[..64], -60);
     fs::remove_dir_all(folder.path().join("index")).expect("the folder is deleted");
     let store = open(folder.path());
     for i in 0..150 {
@@ -265,13 +269,13 @@ fn damaged_header_loses_only_its_own_record() {
 }
 
 #[test]
-fn encrypted_store_needs_its_key_and_shows_no_content() {
+fn encrypted_store_needs_its_key_and_leaks_no_plaintext() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let settings = LogSettings { segment_bytes: 8 << 20, ..SMALL };
-    let with = |key: Option<[u8; 32]>| {
-        LogStore::open(folder.path(), settings, &larder_store::log::LogParts { key, ..parts() })
+    let open_with_key = |key: Option<[u8; 32]>| {
+        LogStore::open(folder.path(), settings, &larder_store::log::LogDeps { key, ..log_deps() })
     };
-    let store = with(Some([1; 32])).expect("the store opens");
+    let store = open_with_key(Some([1; 32])).expect("the store opens");
     let text = b"the quick brown fox ".repeat(1000);
     let id = put(&store, &text);
     fill(&store, 50);
@@ -279,17 +283,17 @@ fn encrypted_store_needs_its_key_and_shows_no_content() {
     set(&store, "xlong", Some(&b"long secret ".repeat(1000)));
     drop(store);
     for wrong in [None, Some([2; 32])] {
-        assert_eq!(with(wrong).err().expect("the call is refused").kind(), ErrorKind::Denied);
+        assert_eq!(open_with_key(wrong).err().expect("the call is rejected").kind(), ErrorKind::Denied);
     }
     for needle in [&b"quick brown"[..], b"plain secret", b"long secret", &noise(3, 10_000)[..32]] {
         for file in files(folder.path()) {
             let bytes = fs::read(&file).expect("the file is read");
-            let shown = bytes.windows(needle.len()).any(|window| window == needle);
-            assert!(!shown, "{} shows content", file.display());
+            let is_visible = bytes.windows(needle.len()).any(|window| window == needle);
+            assert!(!is_visible, "{} contains plaintext", file.display());
         }
     }
     fs::remove_dir_all(folder.path().join("index")).expect("the folder is deleted");
-    let store = with(Some([1; 32])).expect("the store opens");
+    let store = open_with_key(Some([1; 32])).expect("the store opens");
     assert_eq!(store.get(&id).expect("chunk exists"), text);
     assert_eq!(value(&store, "xlong"), Some(b"long secret ".repeat(1000)));
     assert_eq!(value(&store, "nsecret").as_deref(), Some(&b"plain secret"[..]));
@@ -297,11 +301,11 @@ fn encrypted_store_needs_its_key_and_shows_no_content() {
 }
 
 /// Returns a store whose index does not fit into its cache.
-fn with_long_index(folder: &Path) -> Arc<LogStore> {
-    // A small cache, so that reads reach the files. No other checkpoint runs, after which a merge would
-    // replace them.
-    let settings = LogSettings { index_cache_bytes: 256 << 10, ..QUIET };
-    let store = LogStore::open(folder, settings, &parts()).expect("the store opens");
+fn open_with_large_index(folder: &Path) -> Arc<LogStore> {
+    // Use a small cache, so that reads hit the files. Prevent further checkpoints, because the merge after a
+    // checkpoint would replace the files.
+    let settings = LogSettings { index_cache_bytes: 256 << 10, ..MANUAL_CHECKPOINTS };
+    let store = LogStore::open(folder, settings, &log_deps()).expect("the store opens");
     for i in 0..20_000u64 {
         set(&store, &format!("nkey{i:05}"), Some(&noise(i, 200)));
     }
@@ -312,8 +316,8 @@ fn with_long_index(folder: &Path) -> Arc<LogStore> {
 #[test]
 fn index_that_fails_while_in_use_is_rebuilt() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let store = with_long_index(folder.path());
-    ruin_index(folder.path());
+    let store = open_with_large_index(folder.path());
+    corrupt_index(folder.path());
     let mut failed = 0;
     for i in 0..20_000u64 {
         let key = format!("nkey{i:05}");
@@ -332,12 +336,13 @@ fn index_that_fails_while_in_use_is_rebuilt() {
 #[test]
 fn failed_index_is_rebuilt_by_the_next_start() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let store = with_long_index(folder.path());
+    let store = open_with_large_index(folder.path());
     let mut good = Vec::new();
-    // During a collection, the store does not rebuild its index.
+    // Corrupt the index inside a garbage collection, because the store does not rebuild its index while one
+    // is running.
     let collected = store.collect(
         |_| {
-            good = ruin_index(folder.path());
+            good = corrupt_index(folder.path());
             (0..20_000)
                 .try_for_each(|i| store.kv().get(format!("nkey{i:05}").as_bytes()).map(drop))
                 .map(|()| 0)
@@ -347,9 +352,9 @@ fn failed_index_is_rebuilt_by_the_next_start() {
     assert_eq!(collected.expect_err("the files were read").kind(), ErrorKind::Corrupt);
     drop(store);
     // The files look intact again, but the store may have written to the index while they were damaged.
-    let is_there = restore_index(&good);
+    let files_remain = restore_index(&good);
     let store = open(folder.path());
-    assert!(store.was_rebuilt() || !is_there);
+    assert!(store.was_rebuilt() || !files_remain);
     assert!((0..20_000).all(|i| value(&store, &format!("nkey{i:05}")) == Some(noise(i, 200))));
 }
 
@@ -362,15 +367,16 @@ fn a_damaged_attribute_is_listed_and_can_be_replaced() {
         let mode = XattrMode::Any;
         let op = Op::SetXattr { node: NodeId::ROOT, name: name.to_vec(), value: Some(value.to_vec()), mode };
         let durability = Durability::Process;
-        let commit = Commit { at: Timestamp(1), op_id: None, expect: Vec::new(), ops: vec![op], durability };
+        let commit =
+            Commit { at: Timestamp(1), op_id: None, preconditions: Vec::new(), ops: vec![op], durability };
         catalog.commit(commit).expect("the attribute is set");
     };
     let read = || catalog.xattr(NodeId::ROOT, b"user.a").map_err(|error| error.kind());
-    // Longer values are not in the index.
+    // Values this long are stored outside the index.
     let long = noise(1, 5000);
     set(b"user.a", &long);
     set(b"user.b", b"short");
-    flip(folder.path(), &long[..64], 4000);
+    flip_bit(folder.path(), &long[..64], 4000);
     assert_eq!(read(), Err(ErrorKind::Corrupt));
     let names = catalog.xattrs(NodeId::ROOT).expect("the names are readable");
     assert_eq!(names, [b"user.a", b"user.b"]);

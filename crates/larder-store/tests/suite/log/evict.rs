@@ -1,4 +1,4 @@
-//! Eviction: the log becomes short enough, and marked, leased and recently used chunks stay.
+//! Eviction shrinks the log to the target size, but keeps marked, leased and recently used chunks.
 
 use super::fixture::*;
 use larder_core::{ChunkId, ErrorKind};
@@ -14,36 +14,39 @@ fn id(i: u64) -> ChunkId {
     ChunkId::from_body(&body(i))
 }
 
-fn evict(store: &Arc<LogStore>, log_bytes: u64, recent: &LruClock, kept: &[ChunkId]) -> GcStats {
-    let mark = |mark: larder_store::log::Mark<'_>| {
+fn evict(store: &Arc<LogStore>, log_bytes: u64, lru: &LruClock, kept: &[ChunkId]) -> GcStats {
+    let mark = |mark: larder_store::log::MarkFn<'_>| {
         kept.iter().for_each(mark);
         Ok(0)
     };
     let target = EvictionTarget { log_bytes, available_bytes: 0 };
-    store.evict(target, recent, mark, &|| true).expect("the chunk is evicted").collected
+    store.evict(target, lru, mark, &|| true).expect("the chunk is evicted").gc
 }
 
-fn here(store: &LogStore) -> Vec<u64> {
+fn stored_chunks(store: &LogStore) -> Vec<u64> {
     (0..200).filter(|i| store.get(&id(*i)).is_ok()).collect()
 }
 
 #[test]
-fn least_recently_used_chunks_go_until_the_log_is_small_enough() {
+fn evicts_least_recently_used_chunks_down_to_the_target() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     (0..200).for_each(|i| _ = put(&store, &body(i)));
-    let whole = store.log_bytes().expect("the data is readable");
-    assert_eq!(whole, store.stats().expect("the store is readable").log_bytes);
-    let recent = LruClock::default();
-    // The oldest chunks are used once more. The last use of the others is not known.
-    (0..20).for_each(|i| recent.used(&id(i)));
-    assert_eq!(evict(&store, whole, &recent, &[]).chunks, 0, "the log is small enough");
-    let gone = evict(&store, whole / 2, &recent, &[]);
-    assert!(store.log_bytes().expect("the data is readable") <= whole / 2, "{gone:?}");
-    let left = here(&store);
-    assert!(left.starts_with(&(0..20).collect::<Vec<_>>()), "{left:?}");
-    assert!(left[20..].windows(2).all(|pair| pair[0] + 1 == pair[1]) && left.ends_with(&[199]), "{left:?}");
-    assert!(left.len() >= 60, "no more than necessary is evicted: {left:?}");
+    let full_size = store.log_bytes().expect("the data is readable");
+    assert_eq!(full_size, store.stats().expect("the store is readable").log_bytes);
+    let lru = LruClock::default();
+    // Use the oldest chunks again. The other chunks have no recorded use.
+    (0..20).for_each(|i| lru.touch(&id(i)));
+    assert_eq!(evict(&store, full_size, &lru, &[]).chunks, 0, "the log is small enough");
+    let stats = evict(&store, full_size / 2, &lru, &[]);
+    assert!(store.log_bytes().expect("the data is readable") <= full_size / 2, "{stats:?}");
+    let remaining = stored_chunks(&store);
+    assert!(remaining.starts_with(&(0..20).collect::<Vec<_>>()), "{remaining:?}");
+    assert!(
+        remaining[20..].windows(2).all(|pair| pair[0] + 1 == pair[1]) && remaining.ends_with(&[199]),
+        "{remaining:?}"
+    );
+    assert!(remaining.len() >= 60, "no more than necessary is evicted: {remaining:?}");
     let digest = store.digest().expect("the index is readable");
     store.rebuild().expect("the index is rebuilt");
     assert_eq!(store.digest().expect("the index is readable"), digest);
@@ -54,28 +57,28 @@ fn marked_leased_and_newly_used_chunks_are_not_evicted() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     (0..100).for_each(|i| _ = put(&store, &body(i)));
-    let recent = LruClock::default();
+    let lru = LruClock::default();
     let lease = store.lease();
     store.put(&lease, &id(1), &body(1)).expect("chunk is stored");
     let kept = [id(0)];
-    let mark = |mark: larder_store::log::Mark<'_>| {
+    let mark = |mark: larder_store::log::MarkFn<'_>| {
         kept.iter().for_each(mark);
         Ok(0)
     };
-    let all = EvictionTarget::default();
-    store.evict(all, &recent, mark, &|| true).expect("the chunk is evicted");
-    assert_eq!(here(&store), [0, 1]);
-    let failed = store.evict(all, &recent, |_| Err(larder_core::Error::corrupt("a page")), &|| true);
+    let evict_all = EvictionTarget::default();
+    store.evict(evict_all, &lru, mark, &|| true).expect("the chunk is evicted");
+    assert_eq!(stored_chunks(&store), [0, 1]);
+    let failed = store.evict(evict_all, &lru, |_| Err(larder_core::Error::corrupt("a page")), &|| true);
     assert_eq!(failed.expect_err("the mark failed").kind(), ErrorKind::Corrupt);
-    let unread = store.evict(all, &recent, |_| Ok(1), &|| true).expect("nothing to do");
-    assert_eq!((unread.collected.chunks, here(&store)), (0, vec![0, 1]));
+    let with_unreadable_page = store.evict(evict_all, &lru, |_| Ok(1), &|| true).expect("nothing to do");
+    assert_eq!((with_unreadable_page.gc.chunks, stored_chunks(&store)), (0, vec![0, 1]));
 }
 
 #[test]
 fn an_empty_mirror_reserves_no_disk_space() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let settings = LogSettings { is_cache: true, ..SMALL };
-    let store = LogStore::open(folder.path(), settings, &parts()).expect("the store opens");
+    let store = LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
     let reserve = folder.path().join("reserve");
     set(&store, "name", Some(b"value"));
     store.checkpoint().expect("the index is written");

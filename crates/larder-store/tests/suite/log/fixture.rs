@@ -1,9 +1,9 @@
-//! Shared by the tests of the log backend: stores in temporary folders, and generated content.
+//! Fixtures for the log backend tests: stores in temporary folders, and generated content.
 
 use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::kv::{Kv, WriteBatch};
-use larder_store::log::{IoTrace, LogParts, LogSettings, LogStore};
+use larder_store::log::{IoTrace, LogDeps, LogSettings, LogStore};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,32 +13,33 @@ pub const SMALL: LogSettings = LogSettings {
     segment_bytes: 1 << 20,
     memtable_bytes: 64 << 10,
     checkpoint_log_bytes: 4 << 20,
-    checkpoint_ns: i64::MAX,
+    checkpoint_interval_ns: i64::MAX,
     index_cache_bytes: 8 << 20,
     reserve_bytes: 1 << 20,
     is_cache: false,
 };
 
-/// Checkpoints only when the test requests one, so that the files can be copied while the store is open.
-pub const QUIET: LogSettings =
+/// Settings with which a store checkpoints only when the test requests it, so that its files can be copied
+/// while it is open.
+pub const MANUAL_CHECKPOINTS: LogSettings =
     LogSettings { memtable_bytes: 1 << 30, checkpoint_log_bytes: 1 << 40, ..SMALL };
 
-pub fn parts() -> LogParts {
-    boot("first boot")
+pub fn log_deps() -> LogDeps {
+    log_deps_for_boot("first boot")
 }
 
-pub fn boot(id: &str) -> LogParts {
-    LogParts { boot_id: id.into(), random: |bytes| bytes.fill(7), key: None, trace: None }
+pub fn log_deps_for_boot(id: &str) -> LogDeps {
+    LogDeps { boot_id: id.into(), random: |bytes| bytes.fill(7), key: None, trace: None }
 }
 
 pub fn open(folder: &Path) -> Arc<LogStore> {
-    LogStore::open(folder, SMALL, &parts()).expect("the store opens")
+    LogStore::open(folder, SMALL, &log_deps()).expect("the store opens")
 }
 
-pub fn with_trace(folder: &Path) -> (Arc<LogStore>, Arc<IoTrace>) {
+pub fn open_with_trace(folder: &Path) -> (Arc<LogStore>, Arc<IoTrace>) {
     let trace = Arc::new(IoTrace::default());
-    let parts = LogParts { trace: Some(trace.clone()), ..parts() };
-    (LogStore::open(folder, SMALL, &parts).expect("the store opens"), trace)
+    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    (LogStore::open(folder, SMALL, &deps).expect("the store opens"), trace)
 }
 
 /// Returns incompressible bytes that depend only on the seed.
@@ -57,7 +58,7 @@ pub fn files(folder: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// Returns the files of the index that contain entries, the longest first.
+/// Returns the index files that contain entries, largest first.
 pub fn index_files(folder: &Path) -> Vec<PathBuf> {
     let mut found = files(&folder.join("index"));
     found.retain(|path| path.parent().is_some_and(|parent| parent.ends_with("tables")));
@@ -65,8 +66,8 @@ pub fn index_files(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Overwrites all entries of the index. Returns the files and their former content.
-pub fn ruin_index(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+/// Overwrites all index entries with garbage. Returns the files and their previous content.
+pub fn corrupt_index(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     // A merge may have deleted some of the files.
     let found = index_files(folder).into_iter().filter_map(|path| fs::read(&path).ok().map(|b| (path, b)));
     let found: Vec<_> = found.collect();
@@ -76,13 +77,13 @@ pub fn ruin_index(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     found
 }
 
-/// Undoes [`ruin_index`]. Returns false if the store has deleted some of the files.
-pub fn restore_index(good: &[(PathBuf, Vec<u8>)]) -> bool {
-    let is_there = good.iter().all(|(path, _)| path.exists());
-    for (path, bytes) in good.iter().filter(|_| is_there) {
+/// Undoes [`corrupt_index`]. Returns false if the store has deleted some of the files.
+pub fn restore_index(originals: &[(PathBuf, Vec<u8>)]) -> bool {
+    let all_exist = originals.iter().all(|(path, _)| path.exists());
+    for (path, bytes) in originals.iter().filter(|_| all_exist) {
         fs::write(path, bytes).expect("the file is written");
     }
-    is_there
+    all_exist
 }
 
 pub fn put(store: &LogStore, body: &[u8]) -> ChunkId {
@@ -97,17 +98,17 @@ pub fn set(store: &Arc<LogStore>, key: &str, value: Option<&[u8]>) -> u64 {
 }
 
 pub fn value(store: &Arc<LogStore>, key: &str) -> Option<Vec<u8>> {
-    store.kv().get(key.as_bytes()).expect("the index answers")
+    store.kv().get(key.as_bytes()).expect("the index lookup succeeds")
 }
 
 /// Copies the files of an open store, as a crash of the process would leave them.
-pub fn copy(from: &Path, to: &Path) {
+pub fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("the folder is created");
     for entry in std::fs::read_dir(from).expect("the folder is listed") {
         let entry = entry.expect("the entry is readable");
         let target = to.join(entry.file_name());
         if entry.file_type().expect("the file type is known").is_dir() {
-            copy(&entry.path(), &target);
+            copy_dir(&entry.path(), &target);
         } else {
             std::fs::copy(entry.path(), target).expect("the file is copied");
         }
@@ -115,7 +116,7 @@ pub fn copy(from: &Path, to: &Path) {
 }
 
 /// Flips one bit in the first segment that contains `needle`, `at` bytes after the start of the match.
-pub fn flip(folder: &Path, needle: &[u8], at: isize) {
+pub fn flip_bit(folder: &Path, needle: &[u8], at: isize) {
     let mut paths: Vec<std::path::PathBuf> = std::fs::read_dir(folder.join("segments"))
         .expect("the folder is listed")
         .map(|e| e.expect("the entry is readable").path())
@@ -129,10 +130,10 @@ pub fn flip(folder: &Path, needle: &[u8], at: isize) {
             return;
         }
     }
-    panic!("the bytes are in no segment");
+    panic!("no segment contains the bytes");
 }
 
-/// Returns a temporary folder in memory if possible, where syncs cost nothing.
+/// Returns a temporary folder, in memory if possible so that syncs are free.
 pub fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("the folder is created")
 }

@@ -2,12 +2,12 @@
 //! errors.
 
 use super::fixture::*;
-use larder_core::{ChunkId, ErrorKind, Extent, Head, Name, NodeContent, NodeId, NodeKind, Timestamp};
+use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, Name, NodeContent, NodeId, NodeKind, Timestamp};
 use larder_store::catalog::{NewNode, NewRecord, RecordTable};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional};
 use larder_store::log::LogStore;
-use larder_store::{Catalog, ChunkStore, Commit, Durability, KvCatalog, Op, Put};
+use larder_store::{Catalog, ChunkStore, Commit, Durability, KvCatalog, Op, PutOutcome};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn body(i: u64) -> Vec<u8> {
 }
 
 fn collect(store: &Arc<LogStore>, alive: &[ChunkId]) -> larder_store::log::GcStats {
-    let mark = |mark: larder_store::log::Mark<'_>| {
+    let mark = |mark: larder_store::log::MarkFn<'_>| {
         alive.iter().for_each(mark);
         Ok(0)
     };
@@ -25,18 +25,18 @@ fn collect(store: &Arc<LogStore>, alive: &[ChunkId]) -> larder_store::log::GcSta
 }
 
 #[test]
-fn a_store_opens_after_everything_was_collected() {
+fn store_reopens_after_everything_is_collected() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let [place, killed] = ["place", "killed"].map(|name| folder.path().join(name));
-    let store = LogStore::open(&place, QUIET, &parts()).expect("the store opens");
+    let [original, killed] = ["place", "killed"].map(|name| folder.path().join(name));
+    let store = LogStore::open(&original, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     for i in 0..200 {
         put(&store, &body(i));
     }
     assert!(collect(&store, &[]).segments > 0);
-    copy(&place, &killed);
+    copy_dir(&original, &killed);
     store.close().expect("the store is closed");
     drop(store);
-    for folder in [killed, place] {
+    for folder in [killed, original] {
         assert_eq!(open(&folder).stats().expect("the store is readable").chunks, 0);
     }
 }
@@ -92,21 +92,21 @@ fn collection_deletes_dead_chunks_and_frees_their_space() {
 fn space_of_dead_compressed_metadata_is_freed() {
     const KEYS: u64 = 4000;
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let store = LogStore::open(folder.path(), QUIET, &parts()).expect("the store opens");
+    let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     let key = |i: u64| format!("nkey{i:05}");
     // Half of each value is zeros, so a batch shrinks by half.
-    let kept = |i: u64| [noise(i, 500), vec![0; 500]].concat();
+    let value_for = |i: u64| [noise(i, 500), vec![0; 500]].concat();
     let apply = |edits| {
         store.kv().apply(WriteBatch { edits, changes: Vec::new() }).expect("the batch is applied");
     };
     for first in (0..KEYS).step_by(20) {
-        apply((first..first + 20).map(|i| (key(i).into_bytes(), Some(kept(i)))).collect());
+        apply((first..first + 20).map(|i| (key(i).into_bytes(), Some(value_for(i)))).collect());
     }
     apply((0..KEYS).filter(|i| i % 5 > 1).map(|i| (key(i).into_bytes(), None)).collect());
     let before = store.log_bytes().expect("the data is readable");
     assert!(collect(&store, &[]).segments > 0);
     assert!(store.log_bytes().expect("the data is readable") < before * 3 / 4);
-    assert!((0..KEYS).all(|i| value(&store, &key(i)) == (i % 5 < 2).then(|| kept(i))));
+    assert!((0..KEYS).all(|i| value(&store, &key(i)) == (i % 5 < 2).then(|| value_for(i))));
 }
 
 #[test]
@@ -114,12 +114,15 @@ fn leased_chunks_are_not_collected() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let lease = store.lease();
-    let held = body(1);
-    let known = body(2);
+    let leased = body(1);
+    let already_stored = body(2);
     let dropped = body(3);
-    put(&store, &known);
-    store.put(&lease, &ChunkId::from_body(&held), &held).expect("the content is stored");
-    assert_eq!(store.put(&lease, &ChunkId::from_body(&known), &known).expect("chunk is stored"), Put::Known);
+    put(&store, &already_stored);
+    store.put(&lease, &ChunkId::from_body(&leased), &leased).expect("the content is stored");
+    assert_eq!(
+        store.put(&lease, &ChunkId::from_body(&already_stored), &already_stored).expect("chunk is stored"),
+        PutOutcome::Duplicate
+    );
     put(&store, &dropped);
     let store_at_mark = store.clone();
     let late = body(4);
@@ -133,10 +136,13 @@ fn leased_chunks_are_not_collected() {
             &mut |_| (),
         )
         .expect("the garbage is collected");
-    for kept in [&held, &known, &late] {
+    for kept in [&leased, &already_stored, &late] {
         assert_eq!(store.get(&ChunkId::from_body(kept)).expect("the chunk is kept"), *kept);
     }
-    assert_eq!(store.get(&ChunkId::from_body(&dropped)).expect_err("not held").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        store.get(&ChunkId::from_body(&dropped)).expect_err("the chunk is not leased").kind(),
+        ErrorKind::NotFound
+    );
     drop(lease);
     collect(&store, &[]);
     assert_eq!(store.stats().expect("the store is readable").chunks, 0);
@@ -147,7 +153,7 @@ fn quarantined_chunks_are_not_outbox_entries() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     (0..10).for_each(|i| _ = put(&store, &body(i)));
-    flip(folder.path(), &body(5)[..64], 5000);
+    flip_bit(folder.path(), &body(5)[..64], 5000);
     assert_eq!(
         store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged,
         [ChunkId::from_body(&body(5))]
@@ -158,28 +164,28 @@ fn quarantined_chunks_are_not_outbox_entries() {
 }
 
 #[test]
-fn chunks_of_a_record_outlive_a_collection() {
+fn chunks_referenced_by_a_record_survive_gc() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let catalog = KvCatalog::open(store.kv(), Timestamp(1), (0, 0)).expect("the catalog opens");
     let commit = |ops| {
         let at = Timestamp(1);
         let durability = Durability::Process;
-        let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability };
+        let commit = Commit { at, op_id: None, preconditions: Vec::new(), ops, durability };
         catalog.commit(commit).expect("the change is committed");
     };
-    let head = |id| {
+    let manifest_root = |id| {
         let extents = vec![Extent { id, len_bytes: 1000 }];
-        Head { size_bytes: 1000, allocated_bytes: 1000, depth: 0, extents }
+        ManifestRoot { size_bytes: 1000, allocated_bytes: 1000, depth: 0, extents }
     };
-    let create = |id, name: &str, head| {
+    let create = |id, name: &str, manifest_root| {
         let kind = NodeKind::File;
-        let content = NodeContent::File(head);
+        let content = NodeContent::File(manifest_root);
         let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
         Op::Create { parent: NodeId::ROOT, name: Name::new(name).expect("it is valid"), node: Box::new(node) }
     };
     let [in_record, in_file, garbage] = [1, 2, 3].map(|i| put(&store, &body(i)));
-    let table = RecordTable::Pieces;
+    let table = RecordTable::UploadParts;
     let key = b"piece".to_vec();
     let record = NewRecord {
         table,
@@ -187,20 +193,20 @@ fn chunks_of_a_record_outlive_a_collection() {
         value: Vec::new(),
         indexes: Vec::new(),
         expires: None,
-        head: Some(head(in_record)),
-        news: None,
+        manifest_root: Some(manifest_root(in_record)),
+        feed_project: None,
     };
     let upload = catalog.new_id().expect("an id is reserved");
     commit(vec![
-        create(upload, "upload", Head::default()),
-        create(catalog.new_id().expect("an id is reserved"), "file", head(in_file)),
+        create(upload, "upload", ManifestRoot::default()),
+        create(catalog.new_id().expect("an id is reserved"), "file", manifest_root(in_file)),
         Op::Put(Box::new(record)),
     ]);
-    let collect = |meanwhile: &dyn Fn()| {
-        let mark = |mark: larder_store::log::Mark<'_>| {
+    let collect = |during_mark: &dyn Fn()| {
+        let mark = |mark: larder_store::log::MarkFn<'_>| {
             catalog.mark(&*store, |id| {
                 if *id == in_file {
-                    meanwhile();
+                    during_mark();
                 }
                 mark(id);
             })
@@ -209,11 +215,12 @@ fn chunks_of_a_record_outlive_a_collection() {
     };
     assert_eq!(collect(&|| ()), 1);
     assert_eq!(store.get(&garbage).expect_err("the chunk is not referenced").kind(), ErrorKind::NotFound);
-    // The content moves into a file after the previous content of that file was marked.
+    // Move the content from the record into a file during the mark phase, after that file has already been
+    // scanned.
     let finish = || {
         let mtime = Timestamp(1);
         let content =
-            Op::SetContent { node: upload, head: head(in_record), mtime, interim: None, base: None };
+            Op::SetContent { node: upload, root: manifest_root(in_record), mtime, interim: None, base: None };
         commit(vec![content, Op::Remove { table, key: key.clone() }]);
     };
     assert_eq!([collect(&finish), collect(&|| ())], [0, 0]);
@@ -238,10 +245,10 @@ fn segment_with_an_unreadable_chunk_is_compacted_once() {
         put(&store, &body(i));
         set(&store, &format!("nkey{i:03}"), Some(&noise(i, 500)));
     }
-    // The damaged chunk follows the edits of its segment, and the next segment has already started.
+    // The corrupt chunk comes after the edits in its segment, and the next segment has already started.
     let bad = ChunkId::from_body(&body(35));
     let good = ChunkId::from_body(&body(49));
-    flip(folder.path(), &body(35)[..64], 5000);
+    flip_bit(folder.path(), &body(35)[..64], 5000);
     let log_bytes = || store.stats().expect("the store is readable").log_bytes;
     let before = log_bytes();
     assert_eq!(collect(&store, &[bad, good]).chunks, 48);
@@ -310,7 +317,7 @@ fn maintenance_does_not_disturb_readers_and_writers() {
 }
 
 #[test]
-fn a_collection_does_not_wait_for_the_end_of_a_scrub() {
+fn gc_does_not_wait_for_a_running_scrub() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let ids: Vec<ChunkId> = (0..200).map(|i| put(&store, &body(i))).collect();
@@ -328,19 +335,19 @@ fn a_collection_does_not_wait_for_the_end_of_a_scrub() {
         let scrubbed = store.scrub(&mut |_| {
             let _ = start.send(());
             if collected.is_none() {
-                // About 200 times, so 40 s in all.
+                // This runs about 200 times, so it waits up to 40 s in total.
                 collected = is_done.recv_timeout(Duration::from_millis(200)).ok();
             }
         });
         let scrubbed = scrubbed.expect("the store can be scrubbed");
         assert_eq!((scrubbed.damaged, scrubbed.damaged_records), (Vec::new(), 0));
     });
-    let collected = collected.expect("the collection ended before the scrub");
+    let collected = collected.expect("the collection finished before the scrub");
     assert!(collected.chunks == 150 && collected.segments > 0, "{collected:?}");
 }
 
 #[test]
-fn start_after_a_collection_has_little_to_replay() {
+fn startup_after_gc_has_little_to_replay() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let key = |i: u64| format!("nkey{i:05}");
@@ -354,7 +361,7 @@ fn start_after_a_collection_has_little_to_replay() {
     let before = store.stats().expect("the store is readable").checkpoints;
     let moved = collect(&store, &[]).moved_bytes;
     let checkpoints = store.stats().expect("the store is readable").checkpoints - before;
-    // A start replays what was appended since the last checkpoint, at most two memtables.
+    // Startup replays everything appended since the last checkpoint, which must be at most two memtables.
     let replayed = moved / (checkpoints + 1);
     assert!(moved > 10 * SMALL.memtable_bytes as u64, "{moved} bytes were moved");
     assert!(replayed < 2 * SMALL.memtable_bytes as u64, "{moved} bytes moved, {checkpoints} checkpoints");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::kv::Kv;
-use larder_store::log::{IoEvent, IoTrace, LogParts, LogStore};
+use larder_store::log::{IoEvent, IoTrace, LogDeps, LogStore};
 use std::sync::{Arc, Barrier};
 
 const CALLERS: u64 = 8;
@@ -16,8 +16,8 @@ const ROUNDS: u64 = 20;
 fn callers_that_wait_together_share_a_sync() {
     let folder = scratch();
     let trace = Arc::new(IoTrace::recording());
-    let parts = LogParts { trace: Some(trace.clone()), ..parts() };
-    let store = LogStore::open(folder.path(), QUIET, &parts).expect("the store opens");
+    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &deps).expect("the store opens");
     let all_have_committed = Barrier::new(CALLERS as usize);
     let before = trace.events().len();
     std::thread::scope(|scope| {
@@ -42,8 +42,8 @@ fn callers_that_wait_together_share_a_sync() {
 fn chunks_that_are_stored_together_share_a_write() {
     let folder = scratch();
     let trace = Arc::new(IoTrace::recording());
-    let parts = LogParts { trace: Some(trace.clone()), ..parts() };
-    let store = LogStore::open(folder.path(), QUIET, &parts).expect("the store opens");
+    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &deps).expect("the store opens");
     let chunk = |body: Vec<u8>| (ChunkId::from_body(&body), Bytes::from(body));
     let chunks: Vec<(ChunkId, Bytes)> = (0..20).map(|seed| chunk(noise(seed, 10_000))).collect();
     let before = trace.events().len();

@@ -1,16 +1,16 @@
-//! Damaged metadata records: scrub appends their content again from the index, and nothing is deleted before
-//! that.
+//! Corrupt metadata records: a scrub re-appends their content from the index, and nothing is deleted until it
+//! has.
 
 use super::fixture::*;
 use larder_core::{ChunkId, ErrorKind};
 use larder_store::ChunkStore;
 use larder_store::kv::Kv;
-use larder_store::log::{IoOperation, IoTrace, LogParts, LogSettings, LogStore};
+use larder_store::log::{IoOperation, IoTrace, LogDeps, LogSettings, LogStore};
 use std::path::Path;
 use std::sync::Arc;
 
 const EIO: i32 = 5;
-/// Occurs only in the record of one value.
+/// A key that occurs in exactly one record.
 const KEY: &str = "nkey0070";
 
 fn fill(store: &Arc<LogStore>) {
@@ -21,7 +21,7 @@ fn fill(store: &Arc<LogStore>) {
 }
 
 #[track_caller]
-fn assert_whole(store: &Arc<LogStore>) {
+fn assert_intact(store: &Arc<LogStore>) {
     for i in 0..150 {
         assert!(store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(), "chunk {i}");
         assert_eq!(value(store, &format!("nkey{i:04}")), Some(noise(i + 1000, 200)), "value {i}");
@@ -30,7 +30,7 @@ fn assert_whole(store: &Arc<LogStore>) {
 
 /// Runs a collection in which every chunk is live.
 fn collect(store: &Arc<LogStore>) -> larder_core::Result<larder_store::log::GcStats> {
-    let mark = |mark: larder_store::log::Mark<'_>| {
+    let mark = |mark: larder_store::log::MarkFn<'_>| {
         (0..150).for_each(|i| mark(&ChunkId::from_body(&noise(i, 10_000))));
         Ok(0)
     };
@@ -42,48 +42,48 @@ fn delete_index(folder: &Path) {
 }
 
 #[test]
-fn rebuild_that_cannot_read_the_log_leaves_the_index_as_it_is() {
+fn rebuild_keeps_the_old_index_on_read_errors() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let (store, trace) = with_trace(folder.path());
+    let (store, trace) = open_with_trace(folder.path());
     fill(&store);
     store.checkpoint().expect("the index is written");
     let digest = store.digest().expect("the index is readable");
-    for passes in [0, 1, 2, 3, 10, 50, 100] {
-        trace.fail(IoOperation::Read, passes, 4, EIO);
-        let refused = store.rebuild().expect_err("the current index has more");
-        assert_eq!(refused.kind(), ErrorKind::Unavailable, "{passes}: {refused}");
-        trace.heal();
-        assert_eq!(store.digest().expect("the index is readable"), digest, "{passes}");
+    for successful_reads in [0, 1, 2, 3, 10, 50, 100] {
+        trace.fail(IoOperation::Read, successful_reads, 4, EIO);
+        let rejected = store.rebuild().expect_err("the current index has more");
+        assert_eq!(rejected.kind(), ErrorKind::Unavailable, "{successful_reads}: {rejected}");
+        trace.clear_faults();
+        assert_eq!(store.digest().expect("the index is readable"), digest, "{successful_reads}");
     }
     drop(store);
     let store = open(folder.path());
     assert!(!store.was_rebuilt());
-    store.rebuild().expect("all can be read again");
+    store.rebuild().expect("the log is readable again");
     assert_eq!(store.digest().expect("the index is readable"), digest);
-    assert_whole(&store);
+    assert_intact(&store);
 }
 
 #[test]
-fn scrub_appends_the_content_of_damaged_records_again() {
+fn scrub_recovers_damaged_records_from_the_index() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     fill(&store);
     // A deleted key must stay deleted.
     set(&store, "nghost", Some(b"boo"));
     set(&store, "nghost", None);
-    flip(folder.path(), KEY.as_bytes(), 3);
-    // Damages the record that sets the value, then the one that deletes the key.
+    flip_bit(folder.path(), KEY.as_bytes(), 3);
+    // The flip above corrupted the record that sets `KEY`. Now corrupt the record that deletes `nghost`.
     let removal = b"\x06\0\xff\xff\xff\xffnghost";
-    flip(folder.path(), removal, 0);
+    flip_bit(folder.path(), removal, 0);
     let digest = store.digest().expect("the index is readable");
-    let refused = store.rebuild().expect_err("the current index has more");
-    assert_eq!(refused.kind(), ErrorKind::Corrupt);
-    assert!(refused.to_string().contains("larder admin scrub"), "{refused}");
+    let rejected = store.rebuild().expect_err("the current index has more");
+    assert_eq!(rejected.kind(), ErrorKind::Corrupt);
+    assert!(rejected.to_string().contains("larder admin scrub"), "{rejected}");
     assert_eq!(store.digest().expect("the index is readable"), digest);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.damaged_records, scrubbed.restated, scrubbed.lost), (2, 2, 0));
+    assert_eq!((scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost), (2, 2, 0));
     assert_eq!(
-        store.scrub(&mut |_| ()).expect("the store can be scrubbed").restated,
+        store.scrub(&mut |_| ()).expect("the store can be scrubbed").recovered,
         0,
         "nothing is left to append"
     );
@@ -91,7 +91,7 @@ fn scrub_appends_the_content_of_damaged_records_again() {
     store.rebuild().expect("the log is complete");
     let check = |store: &Arc<LogStore>| {
         assert_eq!(store.digest().expect("the index is readable"), digest);
-        assert_whole(store);
+        assert_intact(store);
         assert_eq!(value(store, "nghost"), None);
     };
     check(&store);
@@ -110,16 +110,17 @@ fn hole_that_grows_counts_as_a_new_hole() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     fill(&store);
-    // Damages the header of chunk 70, then the headers of the next records, which contain the value.
-    flip(folder.path(), &noise(70, 10_000)[..64], -60);
+    // Corrupt the header of chunk 70, and later the headers of the following records, which contain the
+    // value.
+    flip_bit(folder.path(), &noise(70, 10_000)[..64], -60);
     assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged_records, 1);
     store.rebuild().expect("the log is complete");
-    flip(folder.path(), KEY.as_bytes(), -60);
-    flip(folder.path(), KEY.as_bytes(), 8 + 200 + 10);
+    flip_bit(folder.path(), KEY.as_bytes(), -60);
+    flip_bit(folder.path(), KEY.as_bytes(), 8 + 200 + 10);
     assert_eq!(store.rebuild().expect_err("another record is damaged").kind(), ErrorKind::Corrupt);
-    assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").restated, 1);
+    assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").recovered, 1);
     store.rebuild().expect("the log is complete");
-    assert_whole(&store);
+    assert_intact(&store);
 }
 
 #[test]
@@ -129,33 +130,33 @@ fn incomplete_index_deletes_nothing_and_every_start_rebuilds_it() {
     fill(&store);
     store.close().expect("the store is closed");
     drop(store);
-    flip(folder.path(), KEY.as_bytes(), 3);
+    flip_bit(folder.path(), KEY.as_bytes(), 3);
     delete_index(folder.path());
     for _ in 0..2 {
         let store = open(folder.path());
         assert!(store.was_rebuilt());
         assert_eq!(value(&store, KEY), None);
-        let refused = collect(&store).expect_err("chunks of a lost file are not marked");
-        assert_eq!(refused.kind(), ErrorKind::Corrupt);
-        assert!(refused.to_string().contains("larder admin rebuild --accept-loss"), "{refused}");
+        let rejected = collect(&store).expect_err("chunks of a lost file are not marked");
+        assert_eq!(rejected.kind(), ErrorKind::Corrupt);
+        assert!(rejected.to_string().contains("larder admin rebuild --accept-loss"), "{rejected}");
         let incomplete = store.kv().check_complete().expect_err("a deleted project may have been restored");
         assert_eq!(incomplete.kind(), ErrorKind::Corrupt);
-        let refused = store.rebuild().expect_err("the log still lacks the record");
-        assert!(refused.to_string().contains("larder admin rebuild --accept-loss"), "{refused}");
+        let rejected = store.rebuild().expect_err("the record is still missing from the log");
+        assert!(rejected.to_string().contains("larder admin rebuild --accept-loss"), "{rejected}");
         let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-        assert!(scrubbed.restated == 0 && scrubbed.lost > 0, "{scrubbed:?}");
+        assert!(scrubbed.recovered == 0 && scrubbed.lost > 0, "{scrubbed:?}");
         store.checkpoint().expect("the index is written");
     }
     let accepted = folder.path().with_extension("accepted");
-    copy(folder.path(), &accepted);
+    copy_dir(folder.path(), &accepted);
     // Undo the damage, as if it had been caused by a bad cable.
-    flip(folder.path(), b"nke\x690070", 3);
+    flip_bit(folder.path(), b"nke\x690070", 3);
     let store = open(folder.path());
-    assert_whole(&store);
+    assert_intact(&store);
     collect(&store).expect("the record is readable again");
     drop(store);
     assert!(!open(folder.path()).was_rebuilt());
-    // In the copy the damage is permanent.
+    // In the copied directory, the corruption is permanent.
     let store = open(&accepted);
     store.rebuild_accepting_loss().expect("the index is rebuilt");
     collect(&store).expect("the loss was accepted");
@@ -172,26 +173,27 @@ fn incomplete_index_deletes_nothing_and_every_start_rebuilds_it() {
 #[test]
 fn checkpoint_does_not_mark_a_failed_index_as_valid() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let place = folder.path().join("store");
-    let settings = LogSettings { index_cache_bytes: 256 << 10, ..QUIET };
-    let store = LogStore::open(&place, settings, &parts()).expect("the store opens");
+    let dir = folder.path().join("store");
+    let settings = LogSettings { index_cache_bytes: 256 << 10, ..MANUAL_CHECKPOINTS };
+    let store = LogStore::open(&dir, settings, &log_deps()).expect("the store opens");
     for i in 0..20_000u64 {
         set(&store, &format!("nkey{i:05}"), Some(&noise(i, 200)));
     }
     store.checkpoint().expect("the index is written");
-    let old = index_files(&place).swap_remove(0);
-    // During a collection, the store does not rebuild its index.
+    let old = index_files(&dir).swap_remove(0);
+    // Corrupt the index inside a garbage collection, because the store does not rebuild its index while one
+    // is running.
     let collected = store.collect(
         |_| {
-            let good = ruin_index(&place);
+            let good = corrupt_index(&dir);
             let read = |i: u64| store.kv().get(format!("nkey{i:05}").as_bytes()).map(drop);
             assert!((0..20_000).try_for_each(read).is_err(), "the file was read");
-            let unsure = store.check_index().expect_err("chunks may seem to be lost");
-            assert_eq!(unsure.kind(), ErrorKind::Unavailable);
+            let index_error = store.check_index().expect_err("chunks may seem to be lost");
+            assert_eq!(index_error.kind(), ErrorKind::Unavailable);
             assert!(restore_index(&good), "nothing has merged the files");
             set(&store, "nlast", Some(b"one more"));
             println!("{:?}", store.checkpoint());
-            copy(&place, &folder.path().join("killed"));
+            copy_dir(&dir, &folder.path().join("killed"));
             Err(larder_core::Error::unavailable("enough"))
         },
         &mut |_| (),
@@ -208,7 +210,7 @@ fn checkpoint_does_not_mark_a_failed_index_as_valid() {
 }
 
 #[test]
-fn value_of_a_missing_segment_is_damaged_not_absent() {
+fn value_in_a_missing_segment_is_corrupt_not_absent() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     set(&store, "xlong", Some(&noise(1, 5000)));
@@ -224,71 +226,71 @@ fn value_of_a_missing_segment_is_damaged_not_absent() {
 }
 
 #[test]
-fn a_damaged_long_value_is_neither_returned_nor_appended_again() {
+fn damaged_large_value_is_neither_returned_nor_rewritten() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let long = noise(1, 5000);
     set(&store, "xlong", Some(&long));
     set(&store, "xother", Some(&noise(2, 5000)));
-    flip(folder.path(), &long[..64], 4000);
+    flip_bit(folder.path(), &long[..64], 4000);
     let read = || store.kv().get(b"xlong").map_err(|error| error.kind());
     assert_eq!(read(), Err(ErrorKind::Corrupt));
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.damaged_records, scrubbed.restated, scrubbed.lost), (1, 0, 1));
+    assert_eq!((scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost), (1, 0, 1));
     assert_eq!(read(), Err(ErrorKind::Corrupt), "a new record would hide the damage");
     assert_eq!(value(&store, "xother"), Some(noise(2, 5000)));
     // Undo the damage, as if it had been caused by a bad cable.
-    flip(folder.path(), &long[..64], 4000);
+    flip_bit(folder.path(), &long[..64], 4000);
     assert_eq!(read(), Ok(Some(long)));
 }
 
 #[test]
-fn a_long_value_behind_a_damaged_header_is_verified() {
+fn large_value_with_a_damaged_header_is_still_verified() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     let long = noise(1, 5000);
     set(&store, "xlong", Some(&long));
     let read = || store.kv().get(b"xlong").map_err(|error| error.kind());
-    // Damages a length in the header, which the index has, too.
-    flip(folder.path(), b"xlong", -60);
+    // Corrupt a length in the header. The value stays readable, because the index stores this length too.
+    flip_bit(folder.path(), b"xlong", -60);
     assert_eq!(read(), Ok(Some(long.clone())), "the value is intact");
-    flip(folder.path(), &long[..64], 4000);
+    flip_bit(folder.path(), &long[..64], 4000);
     assert_eq!(read(), Err(ErrorKind::Corrupt));
-    flip(folder.path(), &long[..64], 4000);
+    flip_bit(folder.path(), &long[..64], 4000);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.damaged_records, scrubbed.restated, scrubbed.lost), (1, 1, 0));
+    assert_eq!((scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost), (1, 1, 0));
     assert_eq!(read(), Ok(Some(long)));
 }
 
 #[test]
 fn unreadable_end_of_the_log_is_not_truncated() {
     let folder = scratch();
-    let place = folder.path().join("store");
+    let dir = folder.path().join("store");
     let killed = folder.path().join("killed");
-    let store = LogStore::open(&place, QUIET, &parts()).expect("the store opens");
+    let store = LogStore::open(&dir, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     for i in 0..10 {
         set(&store, &format!("nkey{i}"), Some(&noise(i, 10_000)));
     }
-    let mut refused = 0;
-    for passes in 0..20 {
-        copy(&place, &killed);
+    let mut rejected = 0;
+    for successful_reads in 0..20 {
+        copy_dir(&dir, &killed);
         let trace = Arc::new(IoTrace::default());
-        trace.fail(IoOperation::Read, passes, u64::MAX, EIO);
-        let parts = LogParts { trace: Some(trace), ..parts() };
-        match LogStore::open(&killed, QUIET, &parts) {
+        trace.fail(IoOperation::Read, successful_reads, u64::MAX, EIO);
+        let deps = LogDeps { trace: Some(trace), ..log_deps() };
+        match LogStore::open(&killed, MANUAL_CHECKPOINTS, &deps) {
             Ok(store) => drop(store),
             Err(error) => {
-                assert_eq!(error.kind(), ErrorKind::Unavailable, "{passes}: {error}");
-                refused += 1;
+                assert_eq!(error.kind(), ErrorKind::Unavailable, "{successful_reads}: {error}");
+                rejected += 1;
             }
         }
         let store = open(&killed);
         for i in 0..10 {
             let found = value(&store, &format!("nkey{i}"));
-            assert!(found == Some(noise(i, 10_000)), "{passes}: value {i}");
+            assert!(found == Some(noise(i, 10_000)), "{successful_reads}: value {i}");
         }
         drop(store);
         std::fs::remove_dir_all(&killed).expect("the folder is deleted");
     }
-    assert!((1..20).contains(&refused), "{refused}");
+    assert!((1..20).contains(&rejected), "{rejected}");
 }

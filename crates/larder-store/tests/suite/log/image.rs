@@ -1,8 +1,8 @@
-//! Simulates what a power cut can leave on the disk, from a recording of the file operations.
+//! Simulates what a power failure can leave on disk, based on a recording of file operations.
 //!
-//! fdatasync makes the writes to a file durable, and fsync of a folder the names in it. Of everything else,
-//! any part can survive: any 512-byte sectors of a write, and any subset of the creations, renames and
-//! deletions.
+//! `fdatasync` makes the writes to a file durable, and `fsync` on a folder makes its entries durable. Any
+//! subset of the unsynced changes may survive: any 512-byte sectors of a write, and any of the creations,
+//! renames and deletions.
 
 use larder_store::log::IoEvent;
 use larder_testkit::Random;
@@ -16,10 +16,10 @@ const SECTOR: usize = 512;
 pub enum Survives {
     Nothing,
     Everything,
-    /// The oldest operations, up to a random one.
-    Beginning,
-    /// Any sectors and any names.
-    Anything,
+    /// A random-length prefix of the operations.
+    Prefix,
+    /// A random subset of the sectors and name changes.
+    RandomSubset,
 }
 
 #[derive(Default)]
@@ -33,24 +33,24 @@ enum Change {
     Truncate(u64),
 }
 
-/// A change of names that is atomic: one name is removed, another one is assigned to an inode.
-struct Naming {
-    gone: Option<String>,
-    given: Option<(String, usize)>,
+/// An atomic change to names, which removes one name, assigns another to an inode, or both.
+struct NameChange {
+    removed: Option<String>,
+    added: Option<(String, usize)>,
 }
 
 /// The simulated disk: durable data, and pending operations.
 #[derive(Default)]
-pub struct Image {
+pub struct DiskImage {
     inodes: Vec<Inode>,
-    now: BTreeMap<String, usize>,
+    current: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
-    pending: Vec<Naming>,
+    pending: Vec<NameChange>,
 }
 
-impl Image {
+impl DiskImage {
     /// Applies `event`.
-    pub fn play(&mut self, event: &IoEvent) {
+    pub fn apply_event(&mut self, event: &IoEvent) {
         match event {
             IoEvent::Create(name) => self.create(name),
             IoEvent::Write(name, at, bytes) => {
@@ -62,27 +62,28 @@ impl Image {
                 let pending = std::mem::take(&mut file.pending);
                 pending.iter().for_each(|change| apply(&mut file.durable, change, |_| true));
             }
-            IoEvent::SyncFolder(folder) => self.sync_names(folder),
+            IoEvent::SyncFolder(folder) => self.sync_folder(folder),
             IoEvent::Rename(from, to) => {
-                let inode = self.now.remove(from).expect("the file exists");
-                self.now.insert(to.clone(), inode);
-                self.pending.push(Naming { gone: Some(from.clone()), given: Some((to.clone(), inode)) });
+                let inode = self.current.remove(from).expect("the file exists");
+                self.current.insert(to.clone(), inode);
+                self.pending
+                    .push(NameChange { removed: Some(from.clone()), added: Some((to.clone(), inode)) });
             }
             IoEvent::Remove(name) => {
-                self.now.remove(name);
-                self.pending.push(Naming { gone: Some(name.clone()), given: None });
+                self.current.remove(name);
+                self.pending.push(NameChange { removed: Some(name.clone()), added: None });
             }
             IoEvent::Mark(_) => {}
         }
     }
 
     /// Simulates a power cut at this point and writes the surviving files to `root`.
-    pub fn cut(&self, root: &Path, survives: Survives, random: &mut Random) {
+    pub fn write_after_power_cut(&self, root: &Path, survives: Survives, random: &mut Random) {
         let mut names = self.durable.clone();
-        let mut keep = Keep::new(survives, self.pending.len(), random);
-        for naming in &self.pending {
+        let mut keep = SurvivalPicker::new(survives, self.pending.len(), random);
+        for change in &self.pending {
             if keep.next(random) {
-                rename(&mut names, naming);
+                apply_name_change(&mut names, change);
             }
         }
         for folder in ["segments", "staging"] {
@@ -91,10 +92,10 @@ impl Image {
         for (name, inode) in names {
             let inode = &self.inodes[inode];
             let mut bytes = inode.durable.clone();
-            let mut keep = Keep::new(survives, inode.pending.len(), random);
+            let mut keep = SurvivalPicker::new(survives, inode.pending.len(), random);
             for change in &inode.pending {
                 match survives {
-                    Survives::Anything => apply(&mut bytes, change, |_| random.below(2) == 0),
+                    Survives::RandomSubset => apply(&mut bytes, change, |_| random.below(2) == 0),
                     _ if keep.next(random) => apply(&mut bytes, change, |_| true),
                     _ => {}
                 }
@@ -106,39 +107,39 @@ impl Image {
     }
 
     fn create(&mut self, name: &str) {
-        match self.now.get(name) {
+        match self.current.get(name) {
             Some(inode) => self.inodes[*inode].pending.push(Change::Truncate(0)),
             None => {
                 self.inodes.push(Inode::default());
                 let inode = self.inodes.len() - 1;
-                self.now.insert(name.to_owned(), inode);
-                self.pending.push(Naming { gone: None, given: Some((name.to_owned(), inode)) });
+                self.current.insert(name.to_owned(), inode);
+                self.pending.push(NameChange { removed: None, added: Some((name.to_owned(), inode)) });
             }
         }
     }
 
     fn file(&mut self, name: &str) -> &mut Inode {
-        &mut self.inodes[self.now[name]]
+        &mut self.inodes[self.current[name]]
     }
 
-    fn sync_names(&mut self, folder: &str) {
+    fn sync_folder(&mut self, folder: &str) {
         let inside = |name: &String| name.rsplit_once('/').map_or("", |(folder, _)| folder) == folder;
-        for naming in std::mem::take(&mut self.pending) {
-            let name = naming.gone.as_ref().or(naming.given.as_ref().map(|given| &given.0));
+        for change in std::mem::take(&mut self.pending) {
+            let name = change.removed.as_ref().or(change.added.as_ref().map(|added| &added.0));
             if name.is_some_and(inside) {
-                rename(&mut self.durable, &naming);
+                apply_name_change(&mut self.durable, &change);
             } else {
-                self.pending.push(naming);
+                self.pending.push(change);
             }
         }
     }
 }
 
-fn rename(names: &mut BTreeMap<String, usize>, naming: &Naming) {
-    if let Some(name) = &naming.gone {
+fn apply_name_change(names: &mut BTreeMap<String, usize>, change: &NameChange) {
+    if let Some(name) = &change.removed {
         names.remove(name);
     }
-    names.extend(naming.given.clone());
+    names.extend(change.added.clone());
 }
 
 /// Applies the sectors of `change` for which `keep` returns true.
@@ -164,24 +165,24 @@ fn apply(bytes: &mut Vec<u8>, change: &Change, mut keep: impl FnMut(u64) -> bool
     }
 }
 
-struct Keep {
+struct SurvivalPicker {
     survives: Survives,
-    left: usize,
+    remaining: usize,
 }
 
-impl Keep {
+impl SurvivalPicker {
     fn new(survives: Survives, changes: usize, random: &mut Random) -> Self {
-        Self { survives, left: random.below(changes as u64 + 1) as usize }
+        Self { survives, remaining: random.below(changes as u64 + 1) as usize }
     }
 
     fn next(&mut self, random: &mut Random) -> bool {
-        let before = self.left > 0;
-        self.left = self.left.saturating_sub(1);
+        let in_prefix = self.remaining > 0;
+        self.remaining = self.remaining.saturating_sub(1);
         match self.survives {
             Survives::Nothing => false,
             Survives::Everything => true,
-            Survives::Beginning => before,
-            Survives::Anything => random.below(2) == 0,
+            Survives::Prefix => in_prefix,
+            Survives::RandomSubset => random.below(2) == 0,
         }
     }
 }

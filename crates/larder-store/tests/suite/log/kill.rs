@@ -1,5 +1,5 @@
-//! Kills a process with an open store at random times, many times. Everything that it acknowledged must
-//! survive.
+//! Repeatedly kills a process with an open store at random times. Everything that the process acknowledged
+//! must survive.
 
 use super::fixture::*;
 use larder_core::ChunkId;
@@ -12,29 +12,31 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-const CHILD: &str = "LARDER_TEST_CHILD";
+const CHILD_ENV_VAR: &str = "LARDER_TEST_CHILD";
 const ROUNDS: u64 = 20;
-/// The number of newest commits that are checked completely. Earlier rounds have checked the older ones.
-const CHECKED: u64 = 300;
+/// The number of most recent commits to check in full. Earlier rounds have checked the older ones.
+const CHECKED_COMMITS: u64 = 300;
 
 fn body(i: u64) -> Vec<u8> {
     noise(i, 200 + (i as usize * 7919) % 30_000)
 }
 
-fn alive(i: u64, newest: u64) -> bool {
+fn is_live(i: u64, newest: u64) -> bool {
     i.is_multiple_of(3) || i + 50 > newest
 }
 
-/// Commits from number `next` on until it is killed, and prints each acknowledged commit. A second thread
-/// runs collections and checkpoints.
+/// Makes commits numbered from `next` until the process is killed, and prints each acknowledged commit. A
+/// second thread runs garbage collection and checkpoints.
 fn child(folder: &Path, next: u64) -> ! {
     let store = open(folder);
     let background = store.clone();
     std::thread::spawn(move || {
         loop {
             let newest = newest(&background).unwrap_or(0);
-            let mark = |mark: larder_store::log::Mark<'_>| {
-                (0..=newest).filter(|i| alive(*i, newest)).for_each(|i| mark(&ChunkId::from_body(&body(i))));
+            let mark = |mark: larder_store::log::MarkFn<'_>| {
+                (0..=newest)
+                    .filter(|i| is_live(*i, newest))
+                    .for_each(|i| mark(&ChunkId::from_body(&body(i))));
                 Ok(0)
             };
             background.collect(mark, &mut |_| ()).expect("the garbage is collected");
@@ -45,7 +47,7 @@ fn child(folder: &Path, next: u64) -> ! {
     let mut out = std::io::stdout();
     for i in next.. {
         store.put(&lease, &ChunkId::from_body(&body(i)), &body(i)).expect("the content is stored");
-        let key = |what: &str| format!("n{what}{:04}", i % 2000).into_bytes();
+        let key = |prefix: &str| format!("n{prefix}{:04}", i % 2000).into_bytes();
         let edits = vec![
             (key("a"), Some(i.to_le_bytes().to_vec())),
             (key("b"), Some(noise(i, 300))),
@@ -66,11 +68,11 @@ fn newest(store: &Arc<LogStore>) -> Option<u64> {
 }
 
 /// Starts a child, kills it after about `commits` commits, and returns the last one that it acknowledged.
-fn killed(folder: &Path, next: u64, commits: u64) -> Option<u64> {
-    let exe = std::env::current_exe().expect("the program has a path");
+fn run_and_kill(folder: &Path, next: u64, commits: u64) -> Option<u64> {
+    let exe = std::env::current_exe().expect("the test binary has a path");
     let mut child = Command::new(exe)
         .args(["--exact", "log::kill::killed_process_loses_nothing_acknowledged", "--nocapture"])
-        .env(CHILD, format!("{next} {}", folder.display()))
+        .env(CHILD_ENV_VAR, format!("{next} {}", folder.display()))
         .stdout(Stdio::piped())
         .spawn()
         .expect("the child starts");
@@ -89,13 +91,13 @@ fn killed(folder: &Path, next: u64, commits: u64) -> Option<u64> {
     for line in lines.map_while(Result::ok) {
         last = line.strip_prefix("acknowledged ").and_then(|n| n.parse().ok()).or(last);
     }
-    child.wait().expect("the process has ended");
+    child.wait().expect("the process has exited");
     last
 }
 
 #[expect(clippy::disallowed_methods, reason = "the environment marks the child process")]
 fn child_arguments() -> Option<String> {
-    std::env::var(CHILD).ok()
+    std::env::var(CHILD_ENV_VAR).ok()
 }
 
 #[test]
@@ -108,7 +110,7 @@ fn killed_process_loses_nothing_acknowledged() {
     let mut random = Random::seeded();
     let mut next = 0;
     for round in 0..scaled(ROUNDS) {
-        let acknowledged = killed(folder.path(), next, 1 + random.below(120));
+        let acknowledged = run_and_kill(folder.path(), next, 1 + random.below(120));
         let store = open(folder.path());
         assert!(!store.was_rebuilt() || round == 0, "round {round}: kill -9 needs no rebuild");
         let newest = newest(&store);
@@ -117,11 +119,11 @@ fn killed_process_loses_nothing_acknowledged() {
             "round {round}: newest commit {newest:?}, acknowledged {acknowledged:?}"
         );
         let newest = newest.unwrap_or(0);
-        for i in newest.saturating_sub(CHECKED)..=newest {
+        for i in newest.saturating_sub(CHECKED_COMMITS)..=newest {
             let found = value(&store, &format!("na{:04}", i % 2000));
             assert_eq!(found, Some(i.to_le_bytes().to_vec()), "round {round}: commit {i}");
             assert_eq!(value(&store, &format!("nb{:04}", i % 2000)), Some(noise(i, 300)), "round {round}");
-            if alive(i, newest) {
+            if is_live(i, newest) {
                 let found = store.get(&ChunkId::from_body(&body(i)));
                 assert_eq!(found.expect("stored before the commit"), body(i), "round {round}: chunk {i}");
             }

@@ -1,26 +1,26 @@
-//! Missing segments in the middle of the log: without an index they are refused, and no crash and no earlier
-//! program makes a whole store look as if it lacked some.
+//! Segments missing from the middle of the log. Without an index, such a store is rejected. Neither a crash
+//! nor an earlier release may make a complete store look incomplete.
 
 use super::fixture::*;
-use super::image::{Image, Survives};
+use super::image::{DiskImage, Survives};
 use larder_core::{ChunkId, Error, ErrorKind};
 use larder_store::ChunkStore;
-use larder_store::log::{IoEvent, IoTrace, LogParts, LogSettings, LogStore};
+use larder_store::log::{IoEvent, IoTrace, LogDeps, LogSettings, LogStore};
 use larder_testkit::Random;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Segments of six chunks.
-const SHORT: LogSettings = LogSettings { segment_bytes: 64 << 10, ..QUIET };
+/// Settings for segments that hold six chunks.
+const SHORT_SEGMENTS: LogSettings = LogSettings { segment_bytes: 64 << 10, ..MANUAL_CHECKPOINTS };
 const COUNT: u64 = 40;
-const FIRST: &str = "segments/00000001";
-const SECOND: &str = "segments/00000002";
+const FIRST_SEGMENT: &str = "segments/00000001";
+const SECOND_SEGMENT: &str = "segments/00000002";
 const LIST: &str = "segment-list";
 
 fn start(folder: &Path) -> Arc<LogStore> {
-    LogStore::open(folder, SHORT, &parts()).expect("the store opens")
+    LogStore::open(folder, SHORT_SEGMENTS, &log_deps()).expect("the store opens")
 }
 
 fn body(i: u64) -> Vec<u8> {
@@ -34,15 +34,15 @@ fn fill(store: &Arc<LogStore>) {
     }
 }
 
-fn make(folder: &Path) {
+fn create_store(folder: &Path) {
     let store = start(folder);
     fill(&store);
     store.close().expect("the store is closed");
 }
 
-/// Returns the numbers of the chunks that cannot be read. All values must be there.
+/// Returns the numbers of the unreadable chunks, and asserts that all values are present.
 #[track_caller]
-fn damaged(store: &Arc<LogStore>) -> Vec<u64> {
+fn unreadable_chunks(store: &Arc<LogStore>) -> Vec<u64> {
     for i in 0..COUNT {
         assert_eq!(value(store, &format!("nkey{i:02}")), Some(noise(1000 + i, 100)), "value {i}");
     }
@@ -58,10 +58,10 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files(folder).into_iter().map(read).collect()
 }
 
-/// Opens a store that must be refused.
+/// Asserts that opening the store fails, and returns the error.
 #[track_caller]
-fn refused(folder: &Path) -> Error {
-    let error = LogStore::open(folder, SHORT, &parts()).err().expect("a segment is missing");
+fn assert_rejected(folder: &Path) -> Error {
+    let error = LogStore::open(folder, SHORT_SEGMENTS, &log_deps()).err().expect("a segment is missing");
     assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
     assert!(error.hint().is_some_and(|hint| hint.contains("put the missing segments back")), "{error:?}");
     error
@@ -72,44 +72,44 @@ fn collect(store: &LogStore) -> u64 {
     store.collect(|_| Ok(0), &mut |_| ()).expect("the garbage is collected").segments
 }
 
-/// Makes a store and deletes all of its chunks. Returns its list of segments from before that.
-fn make_and_collect(folder: &Path) -> Vec<u8> {
-    make(folder);
-    let old = fs::read(folder.join(LIST)).expect("there is a list");
+/// Creates a store and deletes all of its chunks. Returns the segment list from before the deletion.
+fn create_and_collect(folder: &Path) -> Vec<u8> {
+    create_store(folder);
+    let old_list = fs::read(folder.join(LIST)).expect("there is a list");
     let store = start(folder);
     assert!(collect(&store) > 0);
     store.close().expect("the store is closed");
-    old
+    old_list
 }
 
 #[test]
-fn without_an_index_a_missing_segment_is_refused() {
+fn without_an_index_a_missing_segment_is_rejected() {
     let folder = scratch();
-    let [place, aside] = ["place", "aside"].map(|name| folder.path().join(name));
-    make(&place);
-    delete_index(&place);
-    fs::rename(place.join(SECOND), &aside).expect("the file is moved");
-    let superblock = place.join("superblock");
+    let [dir, aside] = ["place", "aside"].map(|name| folder.path().join(name));
+    create_store(&dir);
+    delete_index(&dir);
+    fs::rename(dir.join(SECOND_SEGMENT), &aside).expect("the file is moved");
+    let superblock = dir.join("superblock");
     let intact = fs::read(&superblock).expect("the superblock is read");
     for bytes in [&intact[..], b"nonsense"] {
         fs::write(&superblock, bytes).expect("the file is written");
-        let before = contents(&place);
-        let error = refused(&place);
+        let before = contents(&dir);
+        let error = assert_rejected(&dir);
         assert!(error.to_string().ends_with("segments/00000002 is missing"), "{error}");
-        assert!(contents(&place) == before, "something was written");
+        assert!(contents(&dir) == before, "something was written");
     }
     fs::write(&superblock, intact).expect("the file is written");
-    fs::rename(&aside, place.join(SECOND)).expect("the file is moved back");
-    assert!(damaged(&start(&place)).is_empty());
+    fs::rename(&aside, dir.join(SECOND_SEGMENT)).expect("the file is moved back");
+    assert!(unreadable_chunks(&start(&dir)).is_empty());
 }
 
 #[test]
-fn a_given_up_segment_is_not_missed_again() {
+fn abandoned_segment_is_not_reported_again() {
     let folder = scratch();
-    make(folder.path());
-    fs::remove_file(folder.path().join(SECOND)).expect("the file is deleted");
+    create_store(folder.path());
+    fs::remove_file(folder.path().join(SECOND_SEGMENT)).expect("the file is deleted");
     delete_index(folder.path());
-    refused(folder.path());
+    assert_rejected(folder.path());
     fs::remove_file(folder.path().join("superblock")).expect("the file is deleted");
     for _ in 0..2 {
         let store = start(folder.path());
@@ -121,15 +121,15 @@ fn a_given_up_segment_is_not_missed_again() {
 }
 
 #[test]
-fn a_scrub_saves_what_the_index_has_of_a_missing_segment() {
+fn scrub_recovers_the_metadata_of_a_missing_segment() {
     let folder = scratch();
-    make(folder.path());
-    fs::remove_file(folder.path().join(SECOND)).expect("the file is deleted");
+    create_store(folder.path());
+    fs::remove_file(folder.path().join(SECOND_SEGMENT)).expect("the file is deleted");
     let store = start(folder.path());
     assert!(!store.was_rebuilt());
     let missing = Some("segments/00000002 is missing".to_owned());
     assert_eq!(store.missing_segments(), missing);
-    let lost = damaged(&store);
+    let lost = unreadable_chunks(&store);
     assert!((1..10).contains(&lost.len()), "{lost:?}");
     let error = store.rebuild().expect_err("the index has more than the log");
     assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
@@ -137,24 +137,24 @@ fn a_scrub_saves_what_the_index_has_of_a_missing_segment() {
         let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
         assert_eq!(scrubbed.missing_segments, missing);
         assert_eq!((scrubbed.damaged.len(), scrubbed.lost), (lost.len(), 0));
-        assert_eq!(scrubbed.restated > 0, is_first, "{scrubbed:?}");
+        assert_eq!(scrubbed.recovered > 0, is_first, "{scrubbed:?}");
     }
     put(&store, &body(lost[0]));
-    assert_eq!(damaged(&store), lost[1..], "a new put repairs a chunk");
+    assert_eq!(unreadable_chunks(&store), lost[1..], "a new put repairs a chunk");
     store.rebuild_accepting_loss().expect("the index is rebuilt");
     assert_eq!(store.missing_segments(), None);
     store.close().expect("the store is closed");
     drop(store);
     delete_index(folder.path());
-    assert_eq!(damaged(&start(folder.path())), lost[1..]);
+    assert_eq!(unreadable_chunks(&start(folder.path())), lost[1..]);
 }
 
 #[test]
-fn a_scrub_forgets_missing_segments_that_nothing_needs() {
+fn scrub_forgets_unreferenced_missing_segments() {
     let folder = scratch();
-    let old = make_and_collect(folder.path());
-    // The files of a copy may be of different times.
-    fs::write(folder.path().join(LIST), old).expect("the file is written");
+    let old_list = create_and_collect(folder.path());
+    // Put an outdated list back, as can happen in a copied directory whose files date from different times.
+    fs::write(folder.path().join(LIST), old_list).expect("the file is written");
     let store = start(folder.path());
     assert!(store.missing_segments().is_some());
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
@@ -163,25 +163,25 @@ fn a_scrub_forgets_missing_segments_that_nothing_needs() {
     store.close().expect("the store is closed");
     drop(store);
     delete_index(folder.path());
-    assert_eq!(damaged(&start(folder.path())).len() as u64, COUNT, "all chunks were collected");
+    assert_eq!(unreadable_chunks(&start(folder.path())).len() as u64, COUNT, "all chunks were collected");
 }
 
 #[test]
-fn accepting_a_loss_keeps_what_the_index_has() {
+fn accepting_a_loss_keeps_the_indexed_data() {
     let folder = scratch();
-    make(folder.path());
-    fs::remove_file(folder.path().join(SECOND)).expect("the file is deleted");
+    create_store(folder.path());
+    fs::remove_file(folder.path().join(SECOND_SEGMENT)).expect("the file is deleted");
     let store = start(folder.path());
-    let lost = damaged(&store);
+    let lost = unreadable_chunks(&store);
     store.rebuild_accepting_loss().expect("the index is rebuilt");
-    assert_eq!((damaged(&store), store.missing_segments()), (lost, None));
+    assert_eq!((unreadable_chunks(&store), store.missing_segments()), (lost, None));
 }
 
 #[test]
-fn a_missing_segment_that_returns_brings_nothing_back() {
+fn reappearing_segment_resurrects_no_deleted_data() {
     let folder = scratch();
-    let [place, aside] = ["place", "aside"].map(|name| folder.path().join(name));
-    let store = start(&place);
+    let [dir, aside] = ["place", "aside"].map(|name| folder.path().join(name));
+    let store = start(&dir);
     set(&store, "nghost", Some(b"boo"));
     fill(&store);
     set(&store, "nghost", None);
@@ -189,41 +189,41 @@ fn a_missing_segment_that_returns_brings_nothing_back() {
     (COUNT..2 * COUNT).for_each(|i| _ = put(&store, &body(i)));
     store.close().expect("the store is closed");
     drop(store);
-    fs::rename(place.join(FIRST), &aside).expect("the file is moved");
-    let store = start(&place);
+    fs::rename(dir.join(FIRST_SEGMENT), &aside).expect("the file is moved");
+    let store = start(&dir);
     assert!(collect(&store) > 5);
     store.close().expect("the store is closed");
     drop(store);
-    fs::rename(&aside, place.join(FIRST)).expect("the file is moved back");
-    delete_index(&place);
-    let store = start(&place);
+    fs::rename(&aside, dir.join(FIRST_SEGMENT)).expect("the file is moved back");
+    delete_index(&dir);
+    let store = start(&dir);
     assert_eq!(value(&store, "nghost"), None);
     assert_eq!(store.stats().expect("the store is readable").chunks, 0);
 }
 
 #[test]
-fn no_crash_makes_a_whole_store_look_incomplete() {
+fn no_crash_makes_a_complete_store_look_incomplete() {
     let folder = scratch();
     let trace = Arc::new(IoTrace::recording());
-    let parts = LogParts { trace: Some(trace.clone()), ..parts() };
-    let store = LogStore::open(&folder.path().join("store"), SHORT, &parts).expect("the store opens");
+    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let store = LogStore::open(&folder.path().join("store"), SHORT_SEGMENTS, &deps).expect("the store opens");
     for _ in 0..2 {
         (0..14).for_each(|i| _ = put(&store, &body(i)));
         store.checkpoint().expect("the index is written");
         assert!(collect(&store) > 0);
     }
     let cut = folder.path().join("cut");
-    let mut image = Image::default();
+    let mut image = DiskImage::default();
     let mut random = Random::new(1);
     for event in &trace.events() {
-        image.play(event);
+        image.apply_event(event);
         if matches!(event, IoEvent::Write(name, ..) | IoEvent::Sync(name) if name.starts_with("segments/")) {
             continue;
         }
-        for survives in [Survives::Nothing, Survives::Anything, Survives::Everything] {
+        for survives in [Survives::Nothing, Survives::RandomSubset, Survives::Everything] {
             // There is no index, so all segments in the list are needed.
-            image.cut(&cut, survives, &mut random);
-            let opened = LogStore::open(&cut, SHORT, &boot("second boot"));
+            image.write_after_power_cut(&cut, survives, &mut random);
+            let opened = LogStore::open(&cut, SHORT_SEGMENTS, &log_deps_for_boot("second boot"));
             assert!(opened.is_ok(), "{event:?}, {survives:?} survives: {:?}", opened.err());
             drop(opened);
             fs::remove_dir_all(&cut).expect("the folder is removed");
@@ -231,8 +231,8 @@ fn no_crash_makes_a_whole_store_look_incomplete() {
     }
 }
 
-/// Changes the superblock as each start of an earlier program does, which knows no list of segments.
-fn start_earlier_program(folder: &Path) {
+/// Modifies the superblock as an earlier release without segment lists does on every start.
+fn simulate_older_release(folder: &Path) {
     let path = folder.join("superblock");
     let mut bytes = fs::read(&path).expect("the superblock is read");
     bytes[64..96].fill(0);
@@ -242,12 +242,12 @@ fn start_earlier_program(folder: &Path) {
 }
 
 #[test]
-fn a_directory_of_an_earlier_program_gets_a_list() {
+fn directory_from_an_older_release_gets_a_segment_list() {
     let folder = scratch();
-    let old = make_and_collect(folder.path());
-    // As if the earlier program had collected the garbage.
-    start_earlier_program(folder.path());
-    fs::write(folder.path().join(LIST), old).expect("the file is written");
+    let old_list = create_and_collect(folder.path());
+    // Simulate an earlier release having run the garbage collection.
+    simulate_older_release(folder.path());
+    fs::write(folder.path().join(LIST), old_list).expect("the file is written");
     delete_index(folder.path());
     let store = start(folder.path());
     assert_eq!(store.missing_segments(), None);
@@ -258,17 +258,17 @@ fn a_directory_of_an_earlier_program_gets_a_list() {
     let mut segments = files(&folder.path().join("segments"));
     segments.sort();
     fs::remove_file(&segments[segments.len() / 2]).expect("the file is deleted");
-    refused(folder.path());
+    assert_rejected(folder.path());
 }
 
 #[test]
-fn starts_of_a_small_store_write_no_list() {
+fn small_store_does_not_rewrite_the_list_at_startup() {
     let folder = scratch();
     drop(open(folder.path()));
     for number in 0..3 {
         let trace = Arc::new(IoTrace::recording());
-        let parts = LogParts { trace: Some(trace.clone()), ..boot(&format!("boot {number}")) };
-        let store = LogStore::open(folder.path(), SMALL, &parts).expect("the store opens");
+        let deps = LogDeps { trace: Some(trace.clone()), ..log_deps_for_boot(&format!("boot {number}")) };
+        let store = LogStore::open(folder.path(), SMALL, &deps).expect("the store opens");
         set(&store, "nkey", Some(number.to_string().as_bytes()));
         store.close().expect("the store is closed");
         let is_list = |event: &IoEvent| matches!(event, IoEvent::Create(name) if name.contains("list"));

@@ -1,4 +1,4 @@
-//! A store keeps its content after a proper close, after kill -9 and after the loss of its index.
+//! A store keeps its content after a clean close, after `kill -9`, and after losing its index.
 
 use super::fixture::*;
 use larder_core::{ChunkId, ErrorKind, Timestamp};
@@ -37,43 +37,43 @@ fn contents(store: &Arc<LogStore>, count: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
         let body = noise(i, 3000 + (i as usize * 997) % 40_000);
         assert_eq!(store.get(&ChunkId::from_body(&body)).expect("the chunk is there"), body);
     }
-    let pairs = store.kv().scan(b"n", None, usize::MAX).expect("the index answers");
+    let pairs = store.kv().scan(b"n", None, usize::MAX).expect("the index lookup succeeds");
     for (key, value) in &pairs {
-        assert_eq!(store.kv().get(key).expect("the index answers").as_ref(), Some(value));
+        assert_eq!(store.kv().get(key).expect("the index lookup succeeds").as_ref(), Some(value));
     }
     assert_eq!(value(store, "xlong"), Some(noise(1, 60_000)));
     assert_eq!(value(store, "xtext"), Some(text()));
-    let short = store.kv().scan(b"y", None, usize::MAX).expect("the index answers");
+    let short = store.kv().scan(b"y", None, usize::MAX).expect("the index lookup succeeds");
     let expected = (0..SHORT_VALUES).map(|i| (format!("y{i:03}").into_bytes(), noise(i % 9, 40)));
     assert!(short.into_iter().eq(expected), "the batch was compressed");
     pairs
 }
 
-fn same_after(count: u64, change: impl Fn(&Path)) -> Arc<LogStore> {
+fn reopen_after(count: u64, change: impl Fn(&Path)) -> Arc<LogStore> {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let first = folder.path().join("first");
     let second = folder.path().join("second");
-    let store = LogStore::open(&first, QUIET, &parts()).expect("the store opens");
+    let store = LogStore::open(&first, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     fill(&store, count / 2);
     store.checkpoint().expect("the index is written");
     fill(&store, count);
     let before = contents(&store, count);
-    copy(&first, &second);
+    copy_dir(&first, &second);
     change(&second);
-    let again = open(&second);
-    assert_eq!(contents(&again, count), before);
-    again
+    let reopened = open(&second);
+    assert_eq!(contents(&reopened, count), before);
+    reopened
 }
 
 #[test]
 fn killed_store_reopens_with_everything() {
-    assert!(!same_after(400, |_| ()).was_rebuilt());
+    assert!(!reopen_after(400, |_| ()).was_rebuilt());
 }
 
 #[test]
 fn an_index_stays_usable_after_many_checkpoints() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let store = LogStore::open(folder.path(), QUIET, &parts()).expect("the store opens");
+    let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     for i in 0..300 {
         set(&store, &format!("nkey{i:05}"), Some(&noise(i, 200)));
         set(&store, "nlast", Some(&i.to_le_bytes()));
@@ -89,7 +89,7 @@ fn an_index_stays_usable_after_many_checkpoints() {
 
 #[test]
 fn deleted_index_is_rebuilt() {
-    let rebuilt = same_after(400, |folder| {
+    let rebuilt = reopen_after(400, |folder| {
         std::fs::remove_dir_all(folder.join("index")).expect("the folder is deleted")
     });
     assert!(rebuilt.was_rebuilt());
@@ -97,44 +97,44 @@ fn deleted_index_is_rebuilt() {
 
 #[test]
 fn deleted_superblock_is_rebuilt() {
-    let rebuilt = same_after(400, |folder| {
+    let rebuilt = reopen_after(400, |folder| {
         std::fs::remove_file(folder.join("superblock")).expect("the file is deleted")
     });
     assert!(rebuilt.was_rebuilt());
 }
 
 #[test]
-fn longest_records_survive_a_kill_and_longer_ones_are_refused() {
-    const PAYLOAD_MAX_BYTES: usize = 8 << 20;
+fn longest_records_survive_a_kill_and_longer_ones_are_rejected() {
+    const MAX_PAYLOAD_BYTES: usize = 8 << 20;
     // The number of edits takes 4 bytes, the lengths of key and value take 6, and the key takes 5.
-    const VALUE_MAX_BYTES: usize = PAYLOAD_MAX_BYTES - 15;
+    const MAX_VALUE_BYTES: usize = MAX_PAYLOAD_BYTES - 15;
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let first = folder.path().join("first");
     let second = folder.path().join("second");
-    let store = LogStore::open(&first, QUIET, &parts()).expect("the store opens");
-    set(&store, "xlong", Some(&noise(1, VALUE_MAX_BYTES)));
-    let id = put(&store, &noise(2, PAYLOAD_MAX_BYTES));
+    let store = LogStore::open(&first, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
+    set(&store, "xlong", Some(&noise(1, MAX_VALUE_BYTES)));
+    let id = put(&store, &noise(2, MAX_PAYLOAD_BYTES));
     let log_bytes = store.log_bytes().expect("the data is readable");
-    // Zeros would be short once they are compressed.
-    let zeros = vec![0; VALUE_MAX_BYTES + 1];
-    for (key_len, value) in [(5, noise(3, VALUE_MAX_BYTES + 1)), (5, zeros), (1 << 16, vec![1])] {
+    // Zeros must be rejected too, even though they would compress to almost nothing.
+    let zeros = vec![0; MAX_VALUE_BYTES + 1];
+    for (key_len, value) in [(5, noise(3, MAX_VALUE_BYTES + 1)), (5, zeros), (1 << 16, vec![1])] {
         let edits = vec![(vec![b'x'; key_len], Some(value))];
-        let refused = store.kv().apply(WriteBatch { edits, changes: Vec::new() }).expect_err("too long");
-        assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
+        let rejected = store.kv().apply(WriteBatch { edits, changes: Vec::new() }).expect_err("too long");
+        assert_eq!(rejected.kind(), ErrorKind::Invalid, "{rejected}");
     }
-    let body = noise(3, PAYLOAD_MAX_BYTES + 1);
-    let refused =
+    let body = noise(3, MAX_PAYLOAD_BYTES + 1);
+    let rejected =
         store.put(&store.lease(), &ChunkId::from_body(&body), &body).expect_err("the value is too long");
-    assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
+    assert_eq!(rejected.kind(), ErrorKind::Invalid, "{rejected}");
     assert_eq!(store.log_bytes().expect("the data is readable"), log_bytes, "nothing was written");
     set(&store, "nkey", Some(b"value"));
-    set(&store, "xzero", Some(&vec![0; VALUE_MAX_BYTES]));
-    copy(&first, &second);
-    let again = open(&second);
-    assert!(value(&again, "xlong") == Some(noise(1, VALUE_MAX_BYTES)));
-    assert!(value(&again, "xzero") == Some(vec![0; VALUE_MAX_BYTES]));
-    assert!(again.get(&id).expect("the chunk is there") == noise(2, PAYLOAD_MAX_BYTES));
-    assert_eq!(value(&again, "nkey").as_deref(), Some(&b"value"[..]));
+    set(&store, "xzero", Some(&vec![0; MAX_VALUE_BYTES]));
+    copy_dir(&first, &second);
+    let reopened = open(&second);
+    assert!(value(&reopened, "xlong") == Some(noise(1, MAX_VALUE_BYTES)));
+    assert!(value(&reopened, "xzero") == Some(vec![0; MAX_VALUE_BYTES]));
+    assert!(reopened.get(&id).expect("the chunk is there") == noise(2, MAX_PAYLOAD_BYTES));
+    assert_eq!(value(&reopened, "nkey").as_deref(), Some(&b"value"[..]));
 }
 
 #[test]
@@ -145,16 +145,17 @@ fn closed_store_opens_without_a_replay_on_another_boot() {
     let before = contents(&store, 300);
     store.close().expect("the store is closed");
     drop(store);
-    let again = LogStore::open(folder.path(), SMALL, &boot("second boot")).expect("the store opens");
-    assert!(!again.was_rebuilt());
-    assert_eq!(contents(&again, 300), before);
+    let reopened =
+        LogStore::open(folder.path(), SMALL, &log_deps_for_boot("second boot")).expect("the store opens");
+    assert!(!reopened.was_rebuilt());
+    assert_eq!(contents(&reopened, 300), before);
 }
 
 #[test]
-fn second_process_gets_the_id_of_the_first() {
+fn lock_error_names_the_process_that_holds_it() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let _first = open(folder.path());
-    let error = LogStore::open(folder.path(), SMALL, &parts()).err().expect("it is in use");
+    let error = LogStore::open(folder.path(), SMALL, &log_deps()).err().expect("it is in use");
     assert_eq!(error.kind(), ErrorKind::Conflict);
     assert!(error.to_string().contains(&std::process::id().to_string()), "{error}");
 }
@@ -162,8 +163,8 @@ fn second_process_gets_the_id_of_the_first() {
 #[test]
 fn checkpoint_is_due_once_its_time_has_passed() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let settings = LogSettings { checkpoint_ns: 1000, ..QUIET };
-    let store = LogStore::open(folder.path(), settings, &parts()).expect("the store opens");
+    let settings = LogSettings { checkpoint_interval_ns: 1000, ..MANUAL_CHECKPOINTS };
+    let store = LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
     let checkpoints = || store.stats().expect("the store is readable").checkpoints;
     let before = checkpoints();
     for now in [0, 5000] {
@@ -173,7 +174,7 @@ fn checkpoint_is_due_once_its_time_has_passed() {
     store.checkpoint_if_due(Timestamp(5999));
     set(&store, "nkey2", Some(b"value"));
     store.checkpoint_if_due(Timestamp(7000));
-    // Only the checkpointer empties the memtable here.
+    // Wait for the background checkpoint. Nothing else empties the memtable in this test.
     while store.stats().expect("the store is readable").memtable_bytes > 0 {
         std::thread::yield_now();
     }
@@ -181,22 +182,22 @@ fn checkpoint_is_due_once_its_time_has_passed() {
 }
 
 #[test]
-fn checkpoints_go_on_after_the_clock_was_set_back() {
+fn checkpoints_continue_after_the_clock_is_set_back() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let settings = LogSettings { checkpoint_ns: 1000, ..QUIET };
-    let store = LogStore::open(folder.path(), settings, &parts()).expect("the store opens");
+    let settings = LogSettings { checkpoint_interval_ns: 1000, ..MANUAL_CHECKPOINTS };
+    let store = LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
     set(&store, "nkey", Some(b"value"));
     for now in [1_000_000, 0, 1000] {
         store.checkpoint_if_due(Timestamp(now));
     }
-    // Only the checkpointer empties the memtable here.
+    // Wait for the background checkpoint. Nothing else empties the memtable in this test.
     while store.stats().expect("the store is readable").memtable_bytes > 0 {
         std::thread::yield_now();
     }
 }
 
 /// Returns a folder with a store that was closed properly.
-fn closed() -> tempfile::TempDir {
+fn closed_store() -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     fill(&store, 300);
@@ -215,87 +216,88 @@ fn names(folder: &Path) -> Vec<std::ffi::OsString> {
 fn a_deleted_store_writes_nothing_more() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     for has_checkpoint in [false, true] {
-        let place = folder.path().join(format!("checkpoint {has_checkpoint}"));
-        let store = LogStore::open(&place, QUIET, &parts()).expect("the store opens");
+        let original = folder.path().join(format!("checkpoint {has_checkpoint}"));
+        let store = LogStore::open(&original, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
         fill(&store, 10);
         store.sync().expect("the log is durable");
         if has_checkpoint {
             store.checkpoint().expect("the index is written");
         }
-        // The folder may belong to a new store by now.
-        std::fs::remove_dir_all(&place).expect("the store is deleted");
-        std::fs::create_dir(&place).expect("the folder is created");
-        for refused in [store.rebuild(), store.close()] {
-            let error = refused.expect_err("the log is gone");
+        // Replace the directory with an empty one, which could belong to a new store.
+        std::fs::remove_dir_all(&original).expect("the store is deleted");
+        std::fs::create_dir(&original).expect("the folder is created");
+        for rejected in [store.rebuild(), store.close()] {
+            let error = rejected.expect_err("the log is gone");
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
         }
         drop(store);
-        assert!(names(&place).is_empty(), "{:?}", names(&place));
+        assert!(names(&original).is_empty(), "{:?}", names(&original));
     }
 }
 
 #[test]
-fn a_moved_store_writes_nothing_at_its_old_place() {
+fn moved_store_writes_nothing_to_its_old_path() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let [place, moved] = ["place", "moved"].map(|name| folder.path().join(name));
-    let store = LogStore::open(&place, QUIET, &parts()).expect("the store opens");
+    let [original, moved] = ["place", "moved"].map(|name| folder.path().join(name));
+    let store = LogStore::open(&original, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     fill(&store, 10);
     store.sync().expect("the log is durable");
-    std::fs::rename(&place, &moved).expect("the folder is moved");
-    let refused = |outcome: larder_core::Result<()>| {
+    std::fs::rename(&original, &moved).expect("the folder is moved");
+    let rejected = |outcome: larder_core::Result<()>| {
         let error = outcome.expect_err("the log is elsewhere");
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     };
-    refused(store.rebuild());
-    refused(store.check_index());
-    assert!(!place.exists());
-    // Another store may be there by now.
-    std::fs::create_dir(&place).expect("the folder is created");
-    refused(store.rebuild());
-    refused(store.close());
+    rejected(store.rebuild());
+    rejected(store.check_index());
+    assert!(!original.exists());
+    // Create a directory at the old path, which could belong to another store.
+    std::fs::create_dir(&original).expect("the folder is created");
+    rejected(store.rebuild());
+    rejected(store.close());
     drop(store);
-    assert!(names(&place).is_empty(), "{:?}", names(&place));
+    assert!(names(&original).is_empty(), "{:?}", names(&original));
     contents(&open(&moved), 10);
 }
 
 #[test]
-fn a_moved_store_harms_no_other_at_its_old_place() {
+fn moved_store_does_not_harm_a_new_store_at_its_old_path() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let [place, moved] = ["place", "moved"].map(|name| folder.path().join(name));
-    let store = LogStore::open(&place, QUIET, &parts()).expect("the store opens");
+    let [original, moved] = ["place", "moved"].map(|name| folder.path().join(name));
+    let store = LogStore::open(&original, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     fill(&store, 200);
     store.checkpoint().expect("the index is written");
-    // This opens the file of the index, which is not found later.
+    // Reading opens the index file now, because it cannot be found by path after the move.
     contents(&store, 200);
-    std::fs::rename(&place, &moved).expect("the folder is moved");
-    let other = open(&place);
+    std::fs::rename(&original, &moved).expect("the folder is moved");
+    let other = open(&original);
     fill(&other, 200);
     other.close().expect("the store is closed");
     drop(other);
-    let segments = names(&place.join("segments"));
-    // This would delete segments, and the changes after it would fill new ones.
+    let segments = names(&original.join("segments"));
+    // If they were not rejected, the collection would delete segments at the old path, and the writes after
+    // it would create new ones there.
     let collected = store.collect(|_| Ok(0), &mut |_| ()).map(drop);
     let put = |seed| {
         let body = noise(seed, 20_000);
         store.put(&store.lease(), &ChunkId::from_body(&body), &body).map(drop)
     };
-    for refused in [collected, (1000..1100).try_for_each(put)] {
-        assert_eq!(refused.expect_err("the log is elsewhere").kind(), ErrorKind::Unavailable);
+    for rejected in [collected, (1000..1100).try_for_each(put)] {
+        assert_eq!(rejected.expect_err("the log is elsewhere").kind(), ErrorKind::Unavailable);
     }
     drop(store);
-    assert_eq!(names(&place.join("segments")), segments);
-    contents(&open(&place), 200);
+    assert_eq!(names(&original.join("segments")), segments);
+    contents(&open(&original), 200);
 }
 
 #[test]
-fn missing_segments_are_refused_and_nothing_is_written() {
+fn missing_segments_are_rejected_and_nothing_is_written() {
     for boot_id in ["first boot", "second boot"] {
-        let folder = closed();
+        let folder = closed_store();
         let segments = folder.path().join("segments");
         let aside = folder.path().join("aside");
         let superblock = std::fs::read(folder.path().join("superblock")).expect("file is readable");
-        let refused = |what: &str| {
-            let error = LogStore::open(folder.path(), SMALL, &boot(boot_id)).err().expect(what);
+        let rejected = |what: &str| {
+            let error = LogStore::open(folder.path(), SMALL, &log_deps_for_boot(boot_id)).err().expect(what);
             assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
             for part in [&*folder.path().display().to_string(), "segments", "superblock"] {
                 assert_eq!(error.to_string().matches(part).count(), 1, "{part}: {error}");
@@ -303,9 +305,9 @@ fn missing_segments_are_refused_and_nothing_is_written() {
         };
         // Simulates a file system that is not mounted.
         std::fs::rename(&segments, &aside).expect("the file is moved");
-        refused("no segments");
+        rejected("no segments");
         std::fs::create_dir_all(&segments).expect("the folder is created");
-        refused("an empty folder");
+        rejected("an empty folder");
         assert_eq!(names(&segments).len(), 0);
         assert_eq!(std::fs::read(folder.path().join("superblock")).expect("file is readable"), superblock);
         std::fs::remove_dir(&segments).expect("the folder is removed");
@@ -313,28 +315,28 @@ fn missing_segments_are_refused_and_nothing_is_written() {
         // Simulates an older copy of the last segment.
         let last = segments.join(names(&segments).last().expect("there is a segment"));
         let bytes = std::fs::read(&last).expect("the segment is read");
-        std::fs::write(&last, &bytes[..bytes.len() - 1]).expect("the file is cut");
-        refused("a log that ends too early");
+        std::fs::write(&last, &bytes[..bytes.len() - 1]).expect("the file is truncated");
+        rejected("a log that ends too early");
         std::fs::write(&last, &bytes).expect("the segment is written");
-        let store =
-            LogStore::open(folder.path(), SMALL, &boot(boot_id)).expect("the segments are complete again");
+        let store = LogStore::open(folder.path(), SMALL, &log_deps_for_boot(boot_id))
+            .expect("the segments are complete again");
         contents(&store, 300);
     }
 }
 
 #[test]
-fn a_log_emptied_before_its_first_checkpoint_is_refused() {
+fn a_log_emptied_before_its_first_checkpoint_is_rejected() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let [place, killed] = ["place", "killed"].map(|name| folder.path().join(name));
-    let store = LogStore::open(&place, QUIET, &parts()).expect("the store opens");
+    let [original, killed] = ["place", "killed"].map(|name| folder.path().join(name));
+    let store = LogStore::open(&original, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     set(&store, "nkey", Some(b"value"));
-    copy(&place, &killed);
+    copy_dir(&original, &killed);
     let [segments, aside, superblock] = ["segments", "aside", "superblock"].map(|name| killed.join(name));
     let intact = std::fs::read(&superblock).expect("the superblock is read");
     std::fs::rename(&segments, &aside).expect("the folder is moved");
     for damaged in [&intact[..], b"nonsense"] {
         std::fs::write(&superblock, damaged).expect("the file is written");
-        let error = LogStore::open(&killed, QUIET, &parts()).err().expect("no segments");
+        let error = LogStore::open(&killed, MANUAL_CHECKPOINTS, &log_deps()).err().expect("no segments");
         assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
         assert!(error.to_string().starts_with(&killed.display().to_string()), "{error}");
         assert!(error.hint().is_some_and(|hint| hint.contains("put the missing")), "{error:?}");
@@ -347,8 +349,8 @@ fn a_log_emptied_before_its_first_checkpoint_is_refused() {
 }
 
 #[test]
-fn rest_of_a_lost_log_opens_without_the_superblock() {
-    let folder = closed();
+fn incomplete_log_opens_once_the_superblock_is_deleted() {
+    let folder = closed_store();
     let store = open(folder.path());
     set(&store, "nkey-early", Some(b"in the first segment"));
     for i in 0..60 {
@@ -360,7 +362,7 @@ fn rest_of_a_lost_log_opens_without_the_superblock() {
     assert!(names(&segments).len() > 1);
     let last = segments.join(names(&segments).last().expect("there is a segment"));
     std::fs::remove_file(last).expect("the file is removed");
-    LogStore::open(folder.path(), SMALL, &parts()).err().expect("a segment is missing");
+    LogStore::open(folder.path(), SMALL, &log_deps()).err().expect("a segment is missing");
     std::fs::remove_file(folder.path().join("superblock")).expect("the file is removed");
     let store = open(folder.path());
     assert!(store.was_rebuilt());
@@ -369,11 +371,11 @@ fn rest_of_a_lost_log_opens_without_the_superblock() {
 
 #[test]
 fn symlinks_in_place_of_new_files_are_not_followed() {
-    let folder = closed();
+    let folder = closed_store();
     let elsewhere = folder.path().join("elsewhere");
     for name in ["superblock.new", "reserve"] {
         let _ = std::fs::remove_file(folder.path().join(name));
-        std::os::unix::fs::symlink(&elsewhere, folder.path().join(name)).expect("the link is made");
+        std::os::unix::fs::symlink(&elsewhere, folder.path().join(name)).expect("the link is created");
     }
     std::fs::write(&elsewhere, "mine").expect("the file is written");
     let store = open(folder.path());
@@ -383,26 +385,26 @@ fn symlinks_in_place_of_new_files_are_not_followed() {
 }
 
 #[test]
-fn a_segment_that_is_deleted_meanwhile_does_not_count() {
-    let folder = closed();
+fn stats_ignore_concurrently_deleted_segments() {
+    let folder = closed_store();
     let store = open(folder.path());
     let before = store.stats().expect("the store is readable").segments;
     drop(store);
     let store = open(folder.path());
-    // As a compaction does between two steps of the count.
+    // Delete a segment, as a compaction could while the statistics are being collected.
     std::fs::remove_file(folder.path().join("segments/00000001")).expect("the file is deleted");
     assert_eq!(store.stats().expect("the store is readable").segments, before[1..]);
 }
 
 #[test]
-fn a_closed_store_refuses_late_writes() {
-    let dir = tempfile::tempdir().expect("a folder is made");
-    let store = LogStore::open(dir.path(), QUIET, &parts()).expect("the store opens");
+fn a_closed_store_rejects_late_writes() {
+    let dir = tempfile::tempdir().expect("a folder is created");
+    let store = LogStore::open(dir.path(), MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     set(&store, "nearly", Some(b"kept"));
     store.close().expect("the store is closed");
     let lengths = || files(dir.path()).iter().map(|file| Some(file.metadata().ok()?.len())).collect();
-    let closed: Vec<Option<u64>> = lengths();
+    let lengths_at_close: Vec<Option<u64>> = lengths();
     let late = WriteBatch { edits: vec![(b"nlate".to_vec(), Some(vec![1]))], changes: Vec::new() };
     assert_eq!(store.kv().apply(late).map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
-    assert_eq!(lengths(), closed, "the next start has nothing to replay");
+    assert_eq!(lengths(), lengths_at_close, "the next start has nothing to replay");
 }

@@ -1,41 +1,49 @@
-//! Contents that devices hold: what garbage collection keeps of them, and what they prove.
+//! Device-hosted content: which of its chunks garbage collection keeps, and that listing a chunk does not
+//! prove possession.
 
 use super::server::{HOME, MUSIC, PHOTOS, ROOT, Server};
 use crate::log::fixture::open;
-use larder_core::{ChunkId, KeepHeld, Name, NodeId, ProjectNumber, Timestamp};
-use larder_store::catalog::{HeldContent, Holder, RawTable, Unlink};
-use larder_store::log::Mark;
+use larder_core::{ChunkId, KeepHosted, Name, NodeId, ProjectNumber, Timestamp};
+use larder_store::catalog::{HostDevice, HostedContent, RawTable, Unlink};
+use larder_store::log::MarkFn;
 use larder_store::{Op, ProjectStore};
 
-/// Creates a file of one chunk that a device holds. The project need not have the chunk.
-fn hold(server: &Server, project: ProjectNumber, text: &str, body: &[u8], keep: KeepHeld) -> ChunkId {
-    server.projects.check_reads(project);
-    server.list(project, text, &[body]);
-    let held = HeldContent { is_committed: true, ..HeldContent::new(Timestamp(1), keep, laptop()) };
-    report(server, project, text, held);
+/// Creates a device-hosted file of one chunk. The project does not need to possess the chunk.
+fn create_hosted(
+    server: &Server,
+    project: ProjectNumber,
+    text: &str,
+    body: &[u8],
+    keep: KeepHosted,
+) -> ChunkId {
+    server.projects.enable_read_checks(project);
+    server.commit_file(project, text, &[body]);
+    let hosted = HostedContent { is_committed: true, ..HostedContent::new(Timestamp(1), keep, laptop()) };
+    report_hosted(server, project, text, hosted);
     ChunkId::from_body(body)
 }
 
-fn laptop() -> Vec<Holder> {
-    vec![Holder { device: "laptop".to_owned(), node: NodeId(7) }]
+fn laptop() -> Vec<HostDevice> {
+    vec![HostDevice { device: "laptop".to_owned(), node: NodeId(7) }]
 }
 
-/// Records that a device has the content of a file.
-fn report(server: &Server, project: ProjectNumber, text: &str, held: HeldContent) {
+/// Records that a device hosts the content of a file.
+fn report_hosted(server: &Server, project: ProjectNumber, text: &str, hosted: HostedContent) {
     let node = server
         .catalog(project)
         .lookup(ROOT, &Name::new(text).expect("the name is valid"))
         .expect("the file exists");
-    server.commit(project, vec![held.store(node.head().expect("the node is a file"))]);
+    server.commit(project, vec![hosted.to_op(node.manifest_root().expect("the node is a file"))]);
 }
 
 #[test]
-fn a_held_content_gives_no_access_to_chunks_of_others() {
+fn hosted_content_grants_no_access_to_other_projects_chunks() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     server.write(MUSIC, "song", &[b"secret"]);
-    let secret = hold(&server, PHOTOS, "guess", b"secret", KeepHeld::Always);
-    // A collection records what the files of a project list, but not what only a device has.
+    let secret = create_hosted(&server, PHOTOS, "guess", b"secret", KeepHosted::Always);
+    // Garbage collection records possession of the chunks that a project's files list, except for
+    // device-hosted content.
     for _ in 0..2 {
         server.collect();
         assert_eq!(server.missing(PHOTOS, &[secret]), [secret]);
@@ -46,16 +54,18 @@ fn a_held_content_gives_no_access_to_chunks_of_others() {
 }
 
 #[test]
-fn a_content_that_is_held_during_a_collection_proves_nothing() {
+fn content_reported_during_gc_does_not_prove_possession() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     server.write(HOME, "file", &[b"any"]);
     server.write(MUSIC, "song", &[b"secret"]);
     let mut secret = None;
-    // The files of `home` are read first.
-    let mark = |live: Mark<'_>| {
+    // The files of `home` are scanned first, so the first callback creates the hosted file before its project
+    // is scanned.
+    let mark = |live: MarkFn<'_>| {
         server.projects.mark(|id| {
-            secret.get_or_insert_with(|| hold(&server, PHOTOS, "guess", b"secret", KeepHeld::Cache));
+            secret
+                .get_or_insert_with(|| create_hosted(&server, PHOTOS, "guess", b"secret", KeepHosted::Cache));
             live(id);
         })
     };
@@ -65,47 +75,49 @@ fn a_content_that_is_held_during_a_collection_proves_nothing() {
 }
 
 #[test]
-fn a_report_deletes_no_chunk_of_earlier_files() {
+fn reporting_content_does_not_delete_chunks_of_existing_files() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     server.write(PHOTOS, "film", &[b"film"]);
-    let held = HeldContent::new(Timestamp(1), KeepHeld::Never, laptop());
-    report(&server, PHOTOS, "film", held);
+    let hosted = HostedContent::new(Timestamp(1), KeepHosted::Never, laptop());
+    report_hosted(&server, PHOTOS, "film", hosted);
     server.collect();
-    server.check(PHOTOS);
+    server.assert_possesses_chunks(PHOTOS);
 }
 
 #[test]
-fn fetched_chunks_are_kept_as_the_setting_says() {
+fn fetched_chunks_follow_the_keep_setting() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
-    let cached = hold(&server, PHOTOS, "cached", b"cached", KeepHeld::Cache);
-    let kept = hold(&server, PHOTOS, "kept", b"kept", KeepHeld::Always);
-    let fetched = server.projects.held_cache().over(server.projects.chunks(PHOTOS));
+    let cached = create_hosted(&server, PHOTOS, "cached", b"cached", KeepHosted::Cache);
+    let kept = create_hosted(&server, PHOTOS, "kept", b"kept", KeepHosted::Always);
+    let fetched = server.projects.hosted_cache().wrap(server.projects.chunks(PHOTOS));
     let lease = fetched.lease();
     for (id, body) in [(cached, &b"cached"[..]), (kept, b"kept")] {
         fetched.put(&lease, &id, body).expect("the chunk is stored");
     }
     drop(lease);
     server.collect();
-    assert_eq!(server.missing(PHOTOS, &[cached, kept]), [], "the cache protects what is new");
-    server.projects.evict_held();
+    assert_eq!(server.missing(PHOTOS, &[cached, kept]), [], "the cache protects new chunks");
+    server.projects.evict_hosted();
     server.collect();
     assert_eq!(server.missing(PHOTOS, &[cached, kept]), [cached]);
 }
 
 #[test]
-fn contents_without_files_are_forgotten() {
+fn unreferenced_hosted_records_are_deleted() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
-    hold(&server, HOME, "gone", b"gone", KeepHeld::Cache);
-    hold(&server, HOME, "stays", b"stays", KeepHeld::Cache);
+    create_hosted(&server, HOME, "gone", b"gone", KeepHosted::Cache);
+    create_hosted(&server, HOME, "stays", b"stays", KeepHosted::Cache);
     let name = Name::new("gone").expect("the name is valid");
-    server.commit(HOME, vec![Op::Unlink { parent: ROOT, name, what: Unlink::File }]);
+    server.commit(HOME, vec![Op::Unlink { parent: ROOT, name, mode: Unlink::File }]);
     server.purge(HOME);
-    let count =
-        || server.catalog(HOME).records_page(RawTable::Held, None, 9).expect("the index answers").len();
-    // The first collection may run between the report of a device and its commit.
+    let count = || {
+        server.catalog(HOME).records_page(RawTable::Hosted, None, 9).expect("the index lookup succeeds").len()
+    };
+    // The first collection keeps the record, because it could be running between a device's report and its
+    // commit.
     for expected in [2, 1, 1] {
         server.collect();
         assert_eq!(count(), expected);
@@ -113,28 +125,29 @@ fn contents_without_files_are_forgotten() {
 }
 
 #[test]
-fn a_content_that_gets_a_file_meanwhile_is_not_forgotten() {
+fn content_referenced_during_gc_keeps_its_record() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
-    hold(&server, PHOTOS, "film", b"film", KeepHeld::Cache);
+    create_hosted(&server, PHOTOS, "film", b"film", KeepHosted::Cache);
     let name = Name::new("film").expect("the name is valid");
-    server.commit(PHOTOS, vec![Op::Unlink { parent: ROOT, name, what: Unlink::File }]);
+    server.commit(PHOTOS, vec![Op::Unlink { parent: ROOT, name, mode: Unlink::File }]);
     server.purge(PHOTOS);
     server.write(MUSIC, "song", &[b"song"]);
     server.collect();
-    // The files of all projects are read by now.
-    let mut is_there = false;
-    let mark = |live: Mark<'_>| {
+    // By the time the callback runs, the files of all projects have been read.
+    let mut is_created = false;
+    let mark = |live: MarkFn<'_>| {
         server.projects.mark(|id| {
-            if !std::mem::replace(&mut is_there, true) {
-                server.list(PHOTOS, "film", &[b"film"]);
-                let held = HeldContent::new(Timestamp(2), KeepHeld::Cache, laptop());
-                report(&server, PHOTOS, "film", HeldContent { is_committed: true, ..held });
+            if !std::mem::replace(&mut is_created, true) {
+                server.commit_file(PHOTOS, "film", &[b"film"]);
+                let hosted = HostedContent::new(Timestamp(2), KeepHosted::Cache, laptop());
+                report_hosted(&server, PHOTOS, "film", HostedContent { is_committed: true, ..hosted });
             }
             live(id);
         })
     };
     server.store.collect(mark, &mut |_| ()).expect("the garbage is collected");
-    let held = server.catalog(PHOTOS).records_page(RawTable::Held, None, 9).expect("the index answers");
-    assert_eq!(held.len(), 1);
+    let hosted =
+        server.catalog(PHOTOS).records_page(RawTable::Hosted, None, 9).expect("the index lookup succeeds");
+    assert_eq!(hosted.len(), 1);
 }

@@ -1,10 +1,11 @@
-//! A server's store with its projects, and files in them that are lists of chunks.
+//! A server's store with its projects, and helpers that create files from lists of chunks.
 
 use larder_core::{
-    ChunkId, Extent, Head, Manifest, Name, NodeContent, NodeId, NodeKind, ProjectNumber, Timestamp, manifest,
+    ChunkId, Extent, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind, ProjectNumber, Timestamp,
+    manifest,
 };
 use larder_store::catalog::{Counts, NewNode};
-use larder_store::log::{GcStats, LogStore, Mark};
+use larder_store::log::{GcStats, LogStore, MarkFn};
 use larder_store::{Catalog, Commit, Committed, Durability, KvCatalog, Lease, Op, ProjectStore, Projects};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -35,12 +36,13 @@ impl Server {
     }
 
     pub fn counts(&self, project: ProjectNumber) -> Counts {
-        self.catalog(project).counts().expect("the catalog answers")
+        self.catalog(project).counts().expect("the catalog is readable")
     }
 
     pub fn commit(&self, project: ProjectNumber, ops: Vec<Op>) -> Committed {
         let at = Timestamp(self.clock.fetch_add(1, Ordering::Relaxed));
-        let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process };
+        let commit =
+            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
         self.catalog(project).commit(commit).expect("the change is committed")
     }
 
@@ -48,7 +50,7 @@ impl Server {
     pub fn write(&self, project: ProjectNumber, text: &str, bodies: &[&[u8]]) -> Committed {
         let lease = self.projects.chunks(project).lease();
         bodies.iter().for_each(|body| self.put(project, &lease, body));
-        self.list(project, text, bodies)
+        self.commit_file(project, text, bodies)
     }
 
     pub fn put(&self, project: ProjectNumber, lease: &Lease, body: &[u8]) {
@@ -60,15 +62,15 @@ impl Server {
 
     /// Creates a file that consists of these chunks, or replaces its content. A lease must protect the
     /// chunks.
-    pub fn list(&self, project: ProjectNumber, text: &str, bodies: &[&[u8]]) -> Committed {
+    pub fn commit_file(&self, project: ProjectNumber, text: &str, bodies: &[&[u8]]) -> Committed {
         let lease = self.projects.chunks(project).lease();
-        let mut chunks = Manifest::default();
-        bodies.iter().for_each(|body| chunks.push(ChunkId::from_body(body), body.len() as u64));
-        let head = chunks.to_head(|_, page| {
+        let mut file_manifest = Manifest::default();
+        bodies.iter().for_each(|body| file_manifest.push(ChunkId::from_body(body), body.len() as u64));
+        let root = file_manifest.to_root(|_, page| {
             self.put(project, &lease, page);
             Ok(())
         });
-        let head = head.expect("the manifest is valid");
+        let root = root.expect("the manifest is valid");
         let name = Name::new(text).expect("the name is valid");
         let catalog = self.catalog(project);
         let mut ops = Vec::new();
@@ -80,7 +82,7 @@ impl Server {
             },
             |node| node.id,
         );
-        ops.push(Op::SetContent { node, head, mtime: Timestamp(1), interim: None, base: None });
+        ops.push(Op::SetContent { node, root, mtime: Timestamp(1), interim: None, base: None });
         self.commit(project, ops)
     }
 
@@ -90,13 +92,13 @@ impl Server {
     }
 
     pub fn missing(&self, project: ProjectNumber, ids: &[ChunkId]) -> Vec<ChunkId> {
-        self.projects.chunks(project).missing(ids).expect("the index answers")
+        self.projects.chunks(project).missing(ids).expect("the index lookup succeeds")
     }
 
-    /// Checks that a project may refer to every chunk that its files list, and can read it.
-    pub fn check(&self, project: ProjectNumber) {
+    /// Checks that a project possesses, and can read, every chunk that its files list.
+    pub fn assert_possesses_chunks(&self, project: ProjectNumber) {
         for entry in self.catalog(project).list(ROOT, None, usize::MAX).expect("the folder is listed") {
-            if let Some(Head { extents, depth, .. }) = entry.node.head() {
+            if let Some(ManifestRoot { extents, depth, .. }) = entry.node.manifest_root() {
                 self.check_extents(project, extents, *depth);
             }
         }
@@ -106,16 +108,16 @@ impl Server {
         let ids: Vec<ChunkId> = extents.iter().map(|extent| extent.id).collect();
         assert_eq!(self.missing(project, &ids), [], "project {project} has {ids:?}");
         let chunks = self.projects.chunks(project);
-        assert!(chunks.lengths(&ids).expect("the index answers").iter().all(Option::is_some));
+        assert!(chunks.lengths(&ids).expect("the index lookup succeeds").iter().all(Option::is_some));
         for extent in extents {
             let body = chunks.get(&extent.id).expect("chunk exists");
             if depth == 0 {
                 assert_eq!(body.len() as u64, extent.len_bytes);
                 continue;
             }
-            let mut below = Vec::new();
-            manifest::decode(&body, &mut below).expect("the page is valid");
-            self.check_extents(project, &below, depth - 1);
+            let mut children = Vec::new();
+            manifest::decode(&body, &mut children).expect("the page is valid");
+            self.check_extents(project, &children, depth - 1);
         }
     }
 
@@ -127,7 +129,7 @@ impl Server {
 
     /// Collects garbage, as a server does.
     pub fn collect(&self) -> GcStats {
-        let mark = |live: Mark<'_>| self.projects.mark(|id| live(id));
+        let mark = |live: MarkFn<'_>| self.projects.mark(|id| live(id));
         let collected = self.store.collect(mark, &mut |_| ()).expect("the garbage is collected");
         self.projects.forget_deleted_chunks().expect("the keys are deleted");
         collected
@@ -135,13 +137,13 @@ impl Server {
 }
 
 fn create(id: NodeId, name: Name) -> Op {
-    let content = NodeContent::File(Head::default());
+    let content = NodeContent::File(ManifestRoot::default());
     let kind = NodeKind::File;
     let node = NewNode { id, kind, mode: 0o644, uid: 1, gid: 1, content, mtime: None, draft: false };
     Op::Create { parent: ROOT, name, node: Box::new(node) }
 }
 
-/// Returns different chunks, enough for a file with a manifest page.
+/// Returns enough distinct chunks for a file to need a manifest page.
 pub fn page_bodies() -> Vec<Vec<u8>> {
-    (0..=manifest::HEAD_MAX).map(|number| format!("chunk {number}").into_bytes()).collect()
+    (0..=manifest::MAX_ROOT_EXTENTS).map(|number| format!("chunk {number}").into_bytes()).collect()
 }

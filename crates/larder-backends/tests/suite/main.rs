@@ -1,0 +1,4 @@
+//! Tests the backend clients against real servers, and against servers that misbehave.
+
+mod postgres;
+mod s3;

@@ -1,0 +1,281 @@
+//! Continuous backup of the log to an object store. The backup also provides capacity beyond the local disk,
+//! and lets another machine take over the drive.
+//!
+//! Offloading punches a hole in a segment. A read that finds a hole or damaged data fetches the bytes from
+//! the backup and writes them back, so offloading, repair and lazy restore all share one mechanism.
+//!
+//! Two invariants protect the data. Bytes are offloaded only after a durable backup manifest lists them, and
+//! an object is deleted only after a durable backup manifest has listed it as pending deletion.
+//!
+//! See `docs/design/backup.md` and `docs/decisions/0600-backup-without-listing.md`.
+
+mod deps;
+mod draft;
+mod end_marks;
+mod failover;
+mod fetcher;
+mod offloader;
+mod restore;
+mod uploader;
+mod verify;
+
+pub use super::backup_format::{ObjectStore, PendingRow, TailRow, TailStore, TrafficStats};
+pub use deps::{BackupDeps, BackupRole, BackupSettings, BackupStatus};
+pub use failover::Standby;
+pub use restore::{RestoreMode, RestoreReport, restore};
+pub use verify::VerifyReport;
+
+use super::backup_format::local;
+use super::disk::Disk;
+use super::engine::Engine;
+use super::format::superblock::Version;
+use super::maintenance::access::Throttle;
+use super::settings::{LogDeps, LogSettings};
+use crate::chunks::{FetchCallback, check_fits};
+use fetcher::Fetcher;
+use larder_core::{ChunkId, Error, Result};
+use offloader::Offloader;
+use parking_lot::Mutex;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use uploader::{BackupContext, Uploader, Urgency};
+
+/// The number of chunk bytes written between two checks of free space. With a WAL tail, each check also
+/// replicates the bytes written so far, so a small commit never has to wait for more than this many bytes per
+/// concurrent upload to be replicated.
+const SPACE_CHECK_INTERVAL_BYTES: u64 = 2 << 20;
+/// Once the WAL tail is this long, chunk writes wait for the backup. This bounds the size of the database and
+/// the duration of a failover.
+const MAX_TAIL_BYTES: u64 = 1 << 30;
+
+/// The backup of an open store. All calls block.
+///
+/// # Errors
+/// Calls that contact the object store can return any error from [`ObjectStore`], `Corrupt` if an object is
+/// missing or damaged, and `Conflict` if this data directory is not allowed to continue the backup.
+pub struct LogBackup {
+    context: Arc<BackupContext>,
+    uploader: Mutex<Uploader>,
+    offloader: Arc<Offloader>,
+    fetcher: Arc<Fetcher>,
+    /// Bytes of chunks that may be written before the next check.
+    bytes_until_check: AtomicU64,
+}
+
+/// Returns true if the data directory `folder` is attached to a backup. It can then only be opened with that
+/// backup.
+pub fn has_backup(folder: &Path) -> bool {
+    folder.join(local::FILE_NAME).exists()
+}
+
+/// Opens the store in `disk`, which the caller has locked.
+pub(super) fn open(
+    disk: &Disk,
+    settings: LogSettings,
+    deps: &LogDeps,
+    backup: BackupDeps,
+    tail: Option<Arc<dyn TailStore>>,
+) -> Result<(Arc<Engine>, LogBackup)> {
+    let remote = Arc::new(backup.remote_log(disk, deps)?);
+    let restored =
+        tail.as_deref().map(|tail| failover::prepare_failover(&remote, deps, &backup, tail)).transpose()?;
+    if remote.local().is_partial {
+        return Err(Error::unavailable(
+            "this data directory belongs to a standby, or its restore is unfinished",
+        )
+        .with_hint("start the server as before, with --cluster or --restore-from"));
+    }
+    let settings = backup.settings.local_bytes.map_or(settings, |bytes| settings.for_disk_size(bytes));
+    let engine = Arc::new(super::open_engine(disk.clone(), settings, deps, Some(remote.clone()))?);
+    // If the store is opened without a WAL tail, new writes will exist only in this directory. Record that,
+    // so that a later failover does not overwrite them.
+    if !has_backup(disk.root()) || tail.is_none() && remote.local().has_tail {
+        remote.update(|local| local.has_tail = false)?;
+    }
+    engine.change_format(|_| Version::Four)?;
+    let context = Arc::new(BackupContext::new(engine.clone(), remote, backup, tail));
+    let mut uploader = Uploader::new(context.clone());
+    if let Some(restored) = restored {
+        uploader.take_over(restored)?;
+    }
+    let offloader = Arc::new(Offloader::new(context.clone()));
+    let fetcher = Arc::new(Fetcher::new(context.clone(), offloader.clone()));
+    Ok((
+        engine,
+        LogBackup {
+            context,
+            uploader: Mutex::new(uploader),
+            offloader,
+            fetcher,
+            bytes_until_check: AtomicU64::new(0),
+        },
+    ))
+}
+
+impl LogBackup {
+    /// Runs any work that is due: uploading, offloading, and a daily pruning of expired objects. The caller
+    /// drives the schedule and should call this every second. Returns early if the thread's work is canceled.
+    pub fn tick(&self) -> Result<()> {
+        loop {
+            let sent = self.uploader.lock().upload_next(Urgency::WhenDue);
+            // Offload even after an error, because uploading needs a little disk space too.
+            self.offloader.make_room();
+            if !sent? {
+                break;
+            }
+        }
+        self.uploader.lock().prune_if_due()
+    }
+
+    /// Uploads everything currently in the log, and any changed files from [`BackupSettings::files`]. Does
+    /// nothing if the store only reads from the backup.
+    pub fn flush(&self) -> Result<()> {
+        let end = self.context.engine.appender.end();
+        while self.uploader.lock().upload_next(Urgency::Now)? && self.context.progress.lock().end < end {}
+        Ok(())
+    }
+
+    /// Returns the backup's lag, size and other status. Does not use the network.
+    pub fn status(&self) -> BackupStatus {
+        let remote = &self.context.remote;
+        let progress = self.context.progress.lock().clone();
+        let now = (self.context.backup.now)();
+        BackupStatus {
+            lag_ns: progress.unsent_since.map_or(0, |since| now.0.saturating_sub(since.0).max(0)),
+            unsent_bytes: self.context.unsent_bytes(),
+            local_bytes: self.offloader.occupied_bytes(),
+            traffic: remote.objects.traffic(),
+            offloaded_bytes: self.offloader.offloaded_bytes(),
+            fetched_chunks: remote.fetched_records.load(Ordering::Relaxed),
+            repaired_chunks: remote.repaired_records.load(Ordering::Relaxed),
+            ..progress.status
+        }
+    }
+
+    /// Reads and verifies every object that the backup needs. A damaged object is uploaded again if its
+    /// content is still on disk. Otherwise its chunks are quarantined, as in a scrub.
+    pub fn verify(&self, throttle: Throttle<'_>) -> Result<VerifyReport> {
+        verify::verify(&self.context, &self.uploader, &self.offloader, throttle)
+    }
+
+    /// Deletes the objects that have been pending deletion for at least [`BackupSettings::retention_ns`], and
+    /// returns their number. Unless `force` is set, at most a tenth of the backup is deleted.
+    pub fn delete_expired(&self, force: bool) -> Result<u64> {
+        self.flush()?;
+        self.uploader.lock().prune(force)
+    }
+
+    /// Offloads everything that can be offloaded. Returns the number of bytes freed.
+    ///
+    /// # Errors
+    /// `Unsupported` if the file system does not support holes; other disk errors.
+    pub fn offload_all(&self) -> Result<u64> {
+        self.offloader.offload(u64::MAX)
+    }
+
+    /// Fetches all offloaded data and detaches the store from its backup. The backup's objects are left
+    /// unchanged.
+    ///
+    /// # Errors
+    /// `NoSpace` if the drive does not fit on the disk; `Unsupported` for a store with a WAL tail. After an
+    /// error, the backup continues.
+    pub fn detach(&self, throttle: Throttle<'_>) -> Result<()> {
+        if self.context.tail.is_some() {
+            return Err(Error::unsupported("a drive in a cluster cannot be detached from its backup"));
+        }
+        let _pause = self.offloader.pause();
+        verify::fetch_all(&self.context, throttle)?;
+        let mut uploader = self.uploader.lock();
+        // This order ensures that after a crash the store is still attached to its backup.
+        self.context.engine.change_format(|_| Version::Three)?;
+        uploader.detach();
+        self.context.remote.disk.remove(local::FILE_NAME)?;
+        self.context.remote.disk.sync_folder("")
+    }
+
+    /// Returns the drive's remaining capacity in bytes, or `None` if it is limited only by the disk.
+    pub(super) fn available_bytes(&self) -> Result<Option<u64>> {
+        let is_limited_by_disk =
+            matches!(self.context.role(), BackupRole::Detached | BackupRole::Replaced { .. });
+        if is_limited_by_disk || !self.offloader.supports_holes() {
+            return Ok(None);
+        }
+        Ok(Some(self.context.backup.settings.drive_bytes.saturating_sub(self.context.engine.log_bytes()?)))
+    }
+
+    /// Makes room for `len` bytes of chunks. If the disk is full of data that has not been backed up yet, the
+    /// writer uploads it itself, and is thereby throttled to the speed of the connection.
+    ///
+    /// # Errors
+    /// `NoSpace` if the drive is full; `Unavailable` if the WAL tail is too long or cannot be stored.
+    pub(super) fn admit(&self, len: u64) -> Result<()> {
+        if self
+            .bytes_until_check
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(len))
+            .is_ok()
+        {
+            return Ok(());
+        }
+        let engine = &self.context.engine;
+        self.available_bytes()?.map_or(Ok(()), |free| check_fits(len, free))?;
+        if self.context.tail.is_some() {
+            engine.appender.wait_durable(engine.appender.end())?;
+            while self.context.unsent_bytes() > MAX_TAIL_BYTES {
+                if !self.upload_for_writer() {
+                    return Err(Error::unavailable(
+                        "the backup is too far behind: see `larder backup status`",
+                    ));
+                }
+            }
+        }
+        self.offloader.make_room_for(len + SPACE_CHECK_INTERVAL_BYTES);
+        while engine.reserve.available_bytes()? < len + SPACE_CHECK_INTERVAL_BYTES && self.upload_for_writer()
+        {
+            self.offloader.make_room();
+        }
+        self.bytes_until_check
+            .store(SPACE_CHECK_INTERVAL_BYTES.min(engine.reserve.available_bytes()? / 2), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Uploads until at least one more segment is in the backup. Returns false if there was no progress, and
+    /// does so immediately if the last upload failed.
+    fn upload_for_writer(&self) -> bool {
+        let is_healthy = || self.context.progress.lock().status.error.is_none();
+        let first_unfinished_segment = || self.context.remote.removable_before.load(Ordering::Acquire);
+        let before = first_unfinished_segment();
+        if !is_healthy() {
+            return false;
+        }
+        let mut uploader = self.uploader.lock();
+        // Errors are recorded in the status.
+        while is_healthy()
+            && first_unfinished_segment() == before
+            && uploader.upload_next(Urgency::WhenDue).unwrap_or(false)
+        {}
+        first_unfinished_segment() > before
+    }
+
+    /// See [`crate::ChunkStore::has_offloaded`].
+    pub(super) fn has_offloaded(&self) -> bool {
+        self.context.remote.local().has_holes
+    }
+
+    /// See [`crate::ChunkStore::fetch`].
+    pub(super) fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
+        if self.has_offloaded() { self.fetcher.fetch(ids, on_done) } else { Some(on_done) }
+    }
+
+    /// Starts fetching the offloaded chunks among `ids`.
+    pub(super) fn prefetch(&self, ids: &[ChunkId]) {
+        if self.has_offloaded() {
+            self.fetcher.prefetch(ids);
+        }
+    }
+
+    /// Waits for chunk `id` if it is being fetched.
+    pub(super) fn wait_for_chunk(&self, id: &ChunkId) -> Result<()> {
+        self.fetcher.wait_for_chunk(id)
+    }
+}

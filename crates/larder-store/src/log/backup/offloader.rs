@@ -1,0 +1,226 @@
+//! Offloads finished segments by punching holes in them, least recently used first.
+//!
+//! Large payloads are offloaded first, leaving the segment metadata on disk. If the remaining metadata takes
+//! more than half of the occupied space, whole segments are offloaded. No list of offloaded ranges is stored,
+//! so there is none that could become inconsistent.
+
+use super::draft::large_payloads;
+use super::uploader::BackupContext;
+use larder_core::{Error, ErrorKind, Result, existing};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Offloading frees this much space beyond the reserve, or an eighth of a small disk. It starts when free
+/// space falls below half of that.
+const HEADROOM_BYTES: u64 = 2 << 30;
+const HEADROOM_DIVISOR: u64 = 8;
+/// Free space is measured this many times while writers fill the headroom.
+const CHECKS_PER_HEADROOM: u64 = 8;
+/// Once its large chunks are offloaded, a segment occupies at most its length divided by this, because one 4
+/// KiB block remains per chunk of at least 64 KiB.
+const META_DIVISOR: u64 = 16;
+/// File systems free only whole blocks.
+const BLOCK_BYTES: u32 = 4 << 10;
+
+/// Offloads segments to keep disk space free.
+pub(super) struct Offloader {
+    context: Arc<BackupContext>,
+    /// Held while offloading.
+    offload_lock: Mutex<()>,
+    /// Bytes that may be written before the next measurement.
+    bytes_until_check: AtomicU64,
+    offloaded_bytes: AtomicU64,
+    /// False once the file system has failed to punch a hole because it does not support them.
+    supports_holes: AtomicBool,
+    /// The number of [`PauseGuard`]s.
+    pauses: AtomicU64,
+}
+
+/// Suspends offloading until dropped. Does not block writers.
+pub(super) struct PauseGuard<'a>(&'a AtomicU64);
+
+impl Drop for PauseGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Release);
+    }
+}
+
+impl Offloader {
+    pub(super) fn new(context: Arc<BackupContext>) -> Self {
+        Self {
+            context,
+            offload_lock: Mutex::default(),
+            bytes_until_check: AtomicU64::new(0),
+            offloaded_bytes: AtomicU64::new(0),
+            supports_holes: AtomicBool::new(true),
+            pauses: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn supports_holes(&self) -> bool {
+        self.supports_holes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn offloaded_bytes(&self) -> u64 {
+        self.offloaded_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes that the segments occupy.
+    pub(super) fn occupied_bytes(&self) -> u64 {
+        self.context.engine.segments.numbers().into_iter().map(|number| self.segment_disk_usage(number)).sum()
+    }
+
+    /// Waits for any running offload to finish, then suspends offloading.
+    pub(super) fn pause(&self) -> PauseGuard<'_> {
+        let _guard = self.offload_lock.lock();
+        self.pauses.fetch_add(1, Ordering::Relaxed);
+        PauseGuard(&self.pauses)
+    }
+
+    /// Accounts for a write of `len` bytes, and calls [`Offloader::make_room`] if the next measurement is
+    /// due.
+    pub(super) fn make_room_for(&self, len: u64) {
+        if self
+            .bytes_until_check
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(len))
+            .is_err()
+        {
+            self.make_room();
+        }
+    }
+
+    /// Offloads if the disk is nearly full or the log exceeds its local size limit. Errors are only logged,
+    /// and writers may then run out of space.
+    pub(super) fn make_room(&self) {
+        let guard = self.offload_lock.lock();
+        let offloaded = self.bytes_to_free().and_then(|bytes| self.offload_locked(&guard, bytes));
+        if let Err(error) = offloaded {
+            tracing::warn!(%error, "offloading failed");
+        }
+    }
+
+    /// Tries to free `bytes`, and returns the number of bytes freed.
+    pub(super) fn offload(&self, bytes: u64) -> Result<u64> {
+        self.offload_locked(&self.offload_lock.lock(), bytes)
+    }
+
+    fn bytes_to_free(&self) -> Result<u64> {
+        let engine = &self.context.engine;
+        let limit = self.context.backup.settings.local_bytes;
+        let headroom = HEADROOM_BYTES.min(engine.disk.free_bytes()?.1 / HEADROOM_DIVISOR);
+        let min_headroom = headroom.min(limit.map_or(headroom, |limit| limit / HEADROOM_DIVISOR));
+        self.bytes_until_check.store(min_headroom / CHECKS_PER_HEADROOM, Ordering::Relaxed);
+        let free = engine.reserve.available_bytes()?;
+        let bytes_for_headroom = if free < headroom / 2 { headroom - free } else { 0 };
+        let bytes_over_limit = limit.map_or(0, |limit| match self.occupied_bytes() {
+            occupied if occupied > limit => occupied - limit + limit / HEADROOM_DIVISOR,
+            _ => 0,
+        });
+        Ok(bytes_for_headroom.max(bytes_over_limit))
+    }
+
+    fn offload_locked(&self, _guard: &MutexGuard<'_, ()>, bytes: u64) -> Result<u64> {
+        let BackupContext { engine, remote, progress, .. } = &*self.context;
+        // Do not offload while the object store is unreachable, because the files would become unreadable.
+        let is_reachable = !progress.lock().is_unreachable;
+        // Read the pause count before checking whether the store is detached. A store that detaches from its
+        // backup lifts its pause only afterwards, so in this order at least one of the two checks stops the
+        // offload.
+        let is_paused = self.pauses.load(Ordering::Acquire) > 0;
+        let is_detached = engine.segments.removable_before().is_none();
+        if bytes == 0 || !is_reachable || is_paused || is_detached || !self.supports_holes() {
+            return Ok(0);
+        }
+        let removable_before = remote.removable_before.load(Ordering::Acquire);
+        let mut numbers = engine.segments.numbers();
+        numbers.retain(|number| *number < removable_before && remote.finished_len(*number).is_some());
+        let last_uses = remote.usage.lock().last_used.clone();
+        numbers.sort_by_key(|number| last_uses.get(number));
+        if bytes < u64::MAX {
+            numbers
+                .iter()
+                .filter(|number| !last_uses.contains_key(number))
+                .for_each(|number| self.detect_offloaded(*number));
+        }
+        let mut freed = 0;
+        // The second pass may also offload the segment metadata that the first pass left.
+        for _ in 0..2 {
+            let mut total = self.occupied_bytes();
+            let mut total_meta_bytes: u64 =
+                numbers.iter().filter_map(|number| self.offloaded_size(*number)).sum();
+            for number in &numbers {
+                let meta_bytes = self.offloaded_size(*number);
+                if freed >= bytes
+                    || meta_bytes == Some(0)
+                    || meta_bytes.is_some() && total_meta_bytes <= total / 2
+                {
+                    continue;
+                }
+                let occupied = self.segment_disk_usage(*number);
+                engine.reserve.with_reserve(|| remote.allow_holes())?;
+                // The segment may have been deleted by compaction in the meantime.
+                let remaining = existing(self.offload_segment(*number, meta_bytes.is_some()))?.unwrap_or(0);
+                let gained = occupied.saturating_sub(remaining);
+                total_meta_bytes = (total_meta_bytes + remaining).saturating_sub(meta_bytes.unwrap_or(0));
+                total = total.saturating_sub(gained);
+                freed += gained;
+                self.offloaded_bytes.fetch_add(gained, Ordering::Relaxed);
+            }
+        }
+        engine.reserve.replenish();
+        Ok(freed)
+    }
+
+    /// Marks segment `number` as offloaded if its disk usage suggests so. Rescanning every segment after a
+    /// restart would stall writers for about a second per GiB.
+    fn detect_offloaded(&self, number: u32) {
+        let remote = &self.context.remote;
+        let occupied = self.segment_disk_usage(number);
+        if remote.finished_len(number).is_some_and(|len| occupied <= u64::from(len) / META_DIVISOR) {
+            remote.usage.lock().offloaded.insert(number, occupied);
+        }
+    }
+
+    /// Offloads the large payloads of segment `number`, or the whole segment. Returns its remaining disk
+    /// usage.
+    fn offload_segment(&self, number: u32, offload_whole_segment: bool) -> Result<u64> {
+        let BackupContext { engine, remote, .. } = &*self.context;
+        let segments = &engine.segments;
+        let file = segments.file(number)?;
+        // Mark the segment as offloaded before punching the holes, so that the mark is removed again if a
+        // concurrent read writes fetched bytes back.
+        remote.usage.lock().offloaded.insert(number, 0);
+        let offloaded = if offload_whole_segment || remote.is_meta_missing(number, &file) {
+            // Punching past the end of the file tests whether the file system supports holes.
+            file.punch_hole(file.len()?, BLOCK_BYTES.into()).and_then(|()| segments.replace_with_hole(number))
+        } else {
+            large_payloads(segments, number)?.into_iter().try_for_each(|payload| {
+                let start = payload.start.next_multiple_of(BLOCK_BYTES);
+                file.punch_hole(start.into(), (payload.end / BLOCK_BYTES * BLOCK_BYTES - start).into())
+            })
+        };
+        let remaining = segments.occupied_bytes(number);
+        remote.usage.lock().offloaded.entry(number).and_modify(|bytes| *bytes = remaining);
+        offloaded.map(|()| remaining).map_err(|error| {
+            remote.usage.lock().offloaded.remove(&number);
+            if error.errno() != Some(libc::EOPNOTSUPP) {
+                return error;
+            }
+            self.supports_holes.store(false, Ordering::Relaxed);
+            Error::new(
+                ErrorKind::Unsupported,
+                "this file system does not support holes, so nothing can be offloaded",
+            )
+        })
+    }
+
+    /// Returns the disk usage of segment `number` if its large payloads are offloaded.
+    fn offloaded_size(&self, number: u32) -> Option<u64> {
+        self.context.remote.usage.lock().offloaded.get(&number).copied()
+    }
+
+    fn segment_disk_usage(&self, number: u32) -> u64 {
+        self.offloaded_size(number).unwrap_or_else(|| self.context.engine.segments.occupied_bytes(number))
+    }
+}

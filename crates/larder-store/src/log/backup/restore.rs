@@ -1,0 +1,308 @@
+//! Builds a data directory from a backup manifest. It downloads the index and the last segment, and creates
+//! the other segments as holes.
+//!
+//! Data that the directory already has is kept, so the same code resumes an interrupted restore and keeps a
+//! standby up to date. The directory cannot be opened until the restore is finished.
+
+use super::deps::BackupDeps;
+use super::end_marks;
+use crate::log::backup_format::manifest::{
+    self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
+};
+use crate::log::backup_format::primaries::{self, EpochMarker};
+use crate::log::backup_format::{RemoteLog, TailStore, in_parallel, row_name};
+use crate::log::codec::Codec;
+use crate::log::disk::Disk;
+use crate::log::format::position::LogPosition;
+use crate::log::format::superblock::{self, DecodedSuperblock, IndexState, Superblock, Version};
+use crate::log::index::{self, content_checksum};
+use crate::log::recover::{boot_hash, check_key};
+use crate::log::segments;
+use crate::log::settings::LogDeps;
+use larder_core::{Error, Result, Timestamp, existing};
+use std::collections::BTreeMap;
+use std::io::IoSlice;
+use std::path::Path;
+
+/// How a restored drive relates to its backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreMode {
+    /// Restore the newest state and take over the backup. The former primary stops uploading.
+    TakeOver,
+    /// Restore a state for inspection, without changing the backup.
+    Inspect {
+        /// The time of the restore point, or `None` for the newest.
+        at: Option<Timestamp>,
+    },
+}
+
+/// The result of [`restore`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestoreReport {
+    /// The time of the restore point that was used.
+    pub as_of: Timestamp,
+    /// The number of bytes that were fetched.
+    pub received_bytes: u64,
+}
+
+/// Restores a drive into `folder`, or resumes an interrupted restore. File contents are fetched lazily when
+/// they are read.
+///
+/// # Errors
+/// `NotFound` if there is no complete backup, or no restore point for the requested time; `Denied` if a key
+/// is wrong; `Exists` if the folder already contains a drive; `Conflict` if another restore is running;
+/// object store and disk errors.
+pub fn restore(
+    folder: &Path,
+    deps: &LogDeps,
+    backup: &BackupDeps,
+    mode: RestoreMode,
+) -> Result<RestoreReport> {
+    let disk = Disk::new(folder.to_owned(), deps.trace.clone());
+    let _lock = disk.lock_root()?;
+    let remote = backup.remote_log(&disk, deps)?;
+    let objects = &remote.objects;
+    if has_drive(&disk) && !remote.local().is_partial {
+        return Err(Error::exists(format!("{} already contains a drive", folder.display())));
+    }
+    let last_epoch = primaries::last_primary(objects, 0)?.map_or(0, |(last_epoch, _)| last_epoch);
+    let mut target = require_complete(primaries::newest_manifest(objects, last_epoch, None)?)?;
+    // Check the key and format before fencing the former primary.
+    restored_superblock(&target, deps)?;
+    if let RestoreMode::Inspect { at: Some(at) } = mode {
+        let found = primaries::manifest_at(objects, &target, at)?.filter(|found| found.index.is_some());
+        target = found
+            .ok_or_else(|| Error::not_found("the backup has no restore point at or before that time"))?;
+    }
+    remote.update(|local| (local.is_partial, local.is_detached) = (true, mode != RestoreMode::TakeOver))?;
+    let as_of = if mode == RestoreMode::TakeOver {
+        let marker = EpochMarker { token: remote.local().token, host: backup.host.clone() };
+        let epoch = primaries::unique_epoch(objects, last_epoch)?;
+        primaries::claim(objects, last_epoch, epoch, &marker)?;
+        target = require_complete(primaries::newest_manifest(objects, epoch, Some(target))?)?;
+        download(&remote, &target)?;
+        if let Some(other) = primaries::primary(objects, epoch + 1)? {
+            return Err(Error::conflict(format!("{} is also restoring this backup", other.host)));
+        }
+        // Once this epoch has a manifest, anything the former primary still stores is ignored.
+        let as_of = target.time;
+        target.advance(epoch, (backup.now)(), Vec::new());
+        primaries::store_entry(
+            objects,
+            target.entries,
+            &manifest::encode(&BackupEntry::Manifest(Box::new(target.clone()))),
+        )?;
+        as_of
+    } else {
+        download(&remote, &target).map(|()| target.time)?
+    };
+    append_tail(&remote, &target, None)?;
+    finish(&remote, deps, &target)?;
+    Ok(RestoreReport { as_of, received_bytes: objects.traffic().received_bytes })
+}
+
+/// Returns true if `disk` has a store, or a part of one.
+pub(super) fn has_drive(disk: &Disk) -> bool {
+    disk.path(superblock::FILE_NAME).exists()
+        || segments::numbers(disk).is_ok_and(|numbers| !numbers.is_empty())
+}
+
+/// Returns `target` if a drive can be restored from it, or `NotFound` otherwise.
+pub(super) fn require_complete(target: Option<BackupManifest>) -> Result<BackupManifest> {
+    let target = target.ok_or_else(|| Error::not_found("no backup found at this URL"))?;
+    require_index(&target)?;
+    Ok(target)
+}
+
+fn require_index(target: &BackupManifest) -> Result<&BackedUpIndex> {
+    target
+        .index
+        .as_ref()
+        .ok_or_else(|| Error::not_found("the backup is not complete yet: its server is still uploading"))
+}
+
+/// Returns the superblock for a directory that was filled from `target`.
+///
+/// # Errors
+/// `Denied` if the drive uses a different encryption key; `Unsupported` if it has a newer format.
+pub(super) fn restored_superblock(target: &BackupManifest, deps: &LogDeps) -> Result<Superblock> {
+    let DecodedSuperblock::Valid(found) = Superblock::decode(&require_index(target)?.superblock) else {
+        return Err(Error::unsupported("the backup was written by another version of Larder"));
+    };
+    check_key(&found, &Codec::new(deps.key.as_ref()))?;
+    Ok(Superblock {
+        version: Version::Four,
+        index: IndexState::Usable,
+        boot_id: boot_hash(&deps.boot_id),
+        has_segment_list: false,
+        closed_cleanly: false,
+        ..found
+    })
+}
+
+/// Updates a partially restored directory to `target`, except for the log bytes that follow the segment
+/// parts. `append_tail` writes those.
+pub(super) fn download(remote: &RemoteLog, target: &BackupManifest) -> Result<()> {
+    let disk = &remote.disk;
+    let index = require_index(target)?;
+    let previous = remote.local();
+    // The index matches the recorded manifest only if the directory has never been opened.
+    let has_index =
+        previous.manifest.index.as_ref() == Some(index) && !disk.path(superblock::FILE_NAME).exists();
+    let reusable = reusable_segments(&previous.manifest, target);
+    // First remove the data that is about to be overwritten from the local state, so that it does not count
+    // as present after a crash.
+    remote.update(|local| {
+        local.manifest.segments = reusable.clone();
+        local.manifest.index = local.manifest.index.take().filter(|_| has_index);
+        local.has_holes |= target.first_unfinished_segment() > 0;
+    })?;
+    disk.remove(superblock::FILE_NAME)?;
+    disk.create_folder(segments::FOLDER)?;
+    download_segments(remote, target, &reusable)?;
+    if !has_index {
+        download_index(remote, &index.files)?;
+    }
+    for file in target.files.iter().filter(|file| !has_file(disk, &file.name, file)) {
+        disk.replace(&file.name, &manifest::decompress(&file.object, &remote.objects.get(&file.object)?)?)?;
+    }
+    remote.update(|local| local.manifest = target.clone())?;
+    let replayed = target.segments.range(index.complete_to.segment()..).map(|(number, _)| *number);
+    in_parallel(&replayed.collect::<Vec<u32>>(), |number| {
+        let file = disk.open(&segments::name(*number))?;
+        if remote.is_meta_missing(*number, &file) { remote.write_meta(*number, &file) } else { Ok(false) }
+    })
+    .map(drop)
+}
+
+/// Returns the segment parts of `previous` that can be reused for `target`. Parts are compared by name,
+/// including the epoch, because a former primary may have uploaded bytes that its successor never saw.
+fn reusable_segments(previous: &BackupManifest, target: &BackupManifest) -> BTreeMap<u32, BackedUpSegment> {
+    let mut reusable = previous.segments.clone();
+    reusable.retain(|number, local| {
+        let Some(wanted) = target.segments.get(number) else { return false };
+        let shared_parts =
+            local.parts.iter().zip(&wanted.parts).take_while(|(local, wanted)| local == wanted).count();
+        local.parts.truncate(shared_parts);
+        // A finished segment may have holes locally, so it cannot be reused as the unfinished last segment,
+        // which must have none.
+        if wanted.is_finished { shared_parts == wanted.parts.len() } else { !local.is_finished }
+    });
+    reusable
+}
+
+fn download_segments(
+    remote: &RemoteLog,
+    target: &BackupManifest,
+    reusable: &BTreeMap<u32, BackedUpSegment>,
+) -> Result<()> {
+    let disk = &remote.disk;
+    for number in segments::numbers(disk)?.into_iter().filter(|number| !reusable.contains_key(number)) {
+        disk.remove(&segments::name(number))?;
+    }
+    let mut changed_files = Vec::new();
+    for (number, segment) in &target.segments {
+        let name = segments::name(*number);
+        let file = existing(disk.open(&name))?.map_or_else(|| disk.create(&name), Ok)?;
+        let len = file.len()?;
+        let present_len = reusable.get(number).map_or(0, BackedUpSegment::len);
+        let present_len = if len >= present_len.into() { present_len } else { 0 };
+        if present_len == segment.len() && len == u64::from(present_len) {
+            continue;
+        }
+        file.truncate(present_len.into())?;
+        file.truncate(segment.len().into())?;
+        let parts = segment.named_parts(*number).filter(|(_, range)| range.start >= present_len);
+        in_parallel(&parts.filter(|_| !segment.is_finished).collect::<Vec<_>>(), |(name, range)| {
+            file.write_at(&mut [IoSlice::new(&remote.objects.get(name)?)], range.start.into())
+        })?;
+        changed_files.push(name);
+    }
+    // Sync only after all writes, so that the files share one file system journal commit.
+    changed_files.iter().try_for_each(|name| disk.open(name)?.sync())?;
+    disk.sync_folder(segments::FOLDER)
+}
+
+fn download_index(remote: &RemoteLog, files: &[BackedUpFile]) -> Result<()> {
+    let disk = &remote.disk;
+    let folders = index::keep_only(disk, |name| files.iter().any(|file| file.name == name))?;
+    in_parallel(files, |file| {
+        let name = format!("{}/{}", folders[1], file.name);
+        if has_file(disk, &name, file) {
+            return disk.open(&name)?.sync();
+        }
+        let content = manifest::decompress(&file.object, &remote.objects.get(&file.object)?)?;
+        let written = disk.create(&name)?;
+        written.write_at(&mut [IoSlice::new(&content)], 0)?;
+        written.sync()
+    })?;
+    folders.iter().try_for_each(|folder| disk.sync_folder(folder))
+}
+
+fn has_file(disk: &Disk, name: &str, file: &BackedUpFile) -> bool {
+    disk.read(name).ok().flatten().is_some_and(|content| content_checksum(&content) == file.checksum)
+}
+
+/// Appends the bytes that follow the segment parts of `target`, from its deltas and the WAL tail, to a
+/// directory that was filled from `target`.
+///
+/// # Errors
+/// `Corrupt` if there is a gap between the backup and the WAL tail; `Conflict` if they disagree where they
+/// overlap.
+pub(super) fn append_tail(
+    remote: &RemoteLog,
+    target: &BackupManifest,
+    tail: Option<&dyn TailStore>,
+) -> Result<()> {
+    let disk = &remote.disk;
+    let mut files = BTreeMap::new();
+    // Writes `bytes` to the log so that they end at `end_position`.
+    let mut write = |end_position: LogPosition, bytes: &[u8]| {
+        let name = segments::name(end_position.segment());
+        let file = existing(disk.open(&name))?.map_or_else(|| disk.create(&name), Ok)?;
+        file.write_at(&mut [IoSlice::new(bytes)], u64::from(end_position.offset()) - bytes.len() as u64)?;
+        files.insert(end_position.segment(), file);
+        Ok(())
+    };
+    let mut end = target.end.position;
+    write(end, &target.delta_bytes)?;
+    if let Some(tail) = tail {
+        // Include the row that ends exactly at the end of the backup, so that it can be compared.
+        tail.for_each_row(end.0 - 1, &mut |row| {
+            if row.start > end.0 {
+                return Err(gap_error());
+            }
+            let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
+            let new = bytes.len().min(row.end.saturating_sub(end.0) as usize);
+            let (overlap, new) = bytes.split_at(bytes.len() - new);
+            if row.start < end.0 && !end_marks::ends_with(disk, end, overlap)? {
+                return Err(Error::conflict("another server has written to the backup without the database")
+                    .with_hint("start that server first, with --cluster"));
+            }
+            end = LogPosition(row.end);
+            write(end, new)
+        })?;
+        if end.0 < tail.initial_end() {
+            return Err(gap_error());
+        }
+    }
+    files.values().try_for_each(|file| file.sync())?;
+    disk.sync_folder(segments::FOLDER)
+}
+
+/// Marks a directory that has been fully restored to `target` as ready to open.
+pub(super) fn finish(remote: &RemoteLog, deps: &LogDeps, target: &BackupManifest) -> Result<()> {
+    let disk = &remote.disk;
+    disk.remove(segments::SYNC_FAILED)?;
+    disk.replace(superblock::FILE_NAME, &restored_superblock(target, deps)?.encode())?;
+    remote.update(|local| {
+        local.manifest = target.clone();
+        local.is_partial = false;
+    })
+}
+
+/// Returns the error for a gap between the backup and the WAL tail.
+pub(super) fn gap_error() -> Error {
+    Error::corrupt("the database is ahead of the backup, and the data in between is missing")
+        .with_hint("use the bucket and prefix that this drive was backed up to, with all of their objects")
+}

@@ -1,0 +1,564 @@
+//! Decides when to store the next backup manifest or delta, and deletes expired objects. Only the primary
+//! does either.
+//!
+//! Each process that uploads claims its own epoch, and an entry whose upload had an unknown outcome is
+//! retried unchanged. An object name therefore never refers to two different contents.
+
+use super::deps::{BackupDeps, BackupRole, BackupStatus};
+use super::draft::{IndexSnapshot, ManifestDraft};
+use super::end_marks;
+use crate::log::appender::Replica;
+use crate::log::backup_format::manifest::{self, BackupEntry, BackupManifest, EndMark};
+use crate::log::backup_format::primaries::{self, EpochMarker};
+use crate::log::backup_format::{RemoteLog, TailStore, in_parallel};
+use crate::log::engine::Engine;
+use crate::log::format::position::LogPosition;
+use larder_core::{DAY_NS, Error, HOUR_NS, Result, SECOND_NS, Timestamp, stop};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The portion of the backup interval reserved for noticing a change and uploading it.
+const UPLOAD_MARGIN_NS: i64 = 3 * SECOND_NS;
+/// With a WAL tail, an upload starts as soon as this many bytes are pending, because a failover has to read
+/// them from the database.
+const TAIL_UPLOAD_THRESHOLD_BYTES: u64 = 64 << 20;
+/// The maximum number of deltas after a manifest. A restore reads them sequentially.
+const MAX_DELTAS: u32 = 64;
+/// The maximum total size of those deltas. Their bytes are uploaded again with the next manifest.
+const MAX_DELTA_BYTES: usize = 1 << 20;
+/// Pairs of log growth in bytes and index age in nanoseconds. The index is uploaded once both thresholds of
+/// any pair are reached. This limits the work of a restore, which must replay the log written since the index
+/// was uploaded.
+const INDEX_UPLOAD_THRESHOLDS: [(u64, i64); 3] = [(2 << 30, 0), (32 << 20, HOUR_NS), (1, 7 * DAY_NS)];
+/// One pruning round deletes at most the size of the backup divided by this.
+const PRUNE_DIVISOR: u64 = 10;
+/// The maximum number of pending deletions processed between two ownership checks. Uploads wait in the
+/// meantime.
+const PRUNE_BATCH_SIZE: usize = 32;
+
+/// State shared by the components of a backup.
+pub(super) struct BackupContext {
+    pub engine: Arc<Engine>,
+    pub remote: Arc<RemoteLog>,
+    pub backup: BackupDeps,
+    pub tail: Option<Arc<dyn TailStore>>,
+    /// Can be read while an upload is running.
+    pub progress: Mutex<Progress>,
+}
+
+/// The progress of the backup.
+#[derive(Clone, Default)]
+pub(super) struct Progress {
+    /// The end of the log in the last stored entry.
+    pub end: LogPosition,
+    pub unsent_since: Option<Timestamp>,
+    /// True if the last upload attempt failed for a reason other than a full disk.
+    pub is_unreachable: bool,
+    pub status: BackupStatus,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    WhenDue,
+    Now,
+}
+
+/// Uploads the log to the backup.
+pub(super) struct Uploader {
+    context: Arc<BackupContext>,
+    draft: ManifestDraft,
+    /// True if the draft differs from the last entry, so the next entry must be a full manifest.
+    needs_full_manifest: bool,
+    /// The encoded last entry of the draft, kept until its upload is confirmed.
+    pending_entry: Option<Vec<u8>>,
+    /// The latest epoch, whose marker carries this data directory's token.
+    last_epoch: u32,
+    /// The time of the last ownership check.
+    last_primary_check: Timestamp,
+    /// The number of pending deletions, from the front of the list, that the current pruning round has yet to
+    /// delete.
+    left_to_prune: usize,
+    is_index_wanted: bool,
+}
+
+impl BackupContext {
+    pub(super) fn new(
+        engine: Arc<Engine>,
+        remote: Arc<RemoteLog>,
+        backup: BackupDeps,
+        tail: Option<Arc<dyn TailStore>>,
+    ) -> Self {
+        let deps = Self { engine, remote, backup, tail, progress: Mutex::default() };
+        let local = deps.remote.local();
+        deps.update_status(&local.manifest);
+        if local.is_detached {
+            deps.confirm(BackupRole::Detached);
+        }
+        deps
+    }
+
+    pub(super) fn role(&self) -> BackupRole {
+        self.progress.lock().status.role.clone()
+    }
+
+    /// Returns the number of log bytes that are not in the backup yet.
+    pub(super) fn unsent_bytes(&self) -> u64 {
+        let uploaded_end = self.progress.lock().end;
+        self.bytes_since(uploaded_end)
+    }
+
+    fn bytes_since(&self, start: LogPosition) -> u64 {
+        let ranges = self.engine.segments.ranges(start..self.engine.appender.end());
+        // Ignore a segment that cannot be read, because the uploader reports that error.
+        ranges.unwrap_or_default().iter().map(|(_, range)| range.len() as u64).sum()
+    }
+
+    /// Updates the status from a stored manifest.
+    fn update_status(&self, current: &BackupManifest) {
+        let mut progress = self.progress.lock();
+        progress.end = current.end.position;
+        let status = &mut progress.status;
+        status.epoch = current.entries.epoch;
+        status.is_complete = current.index.is_some();
+        status.current_bytes = current.bytes();
+        status.retained_bytes = current.pending_deletion_bytes();
+        let oldest = current.retained_manifests().next().unwrap_or(current.entries);
+        status.oldest_restore_point = status.is_complete.then_some(oldest.first_time);
+    }
+
+    /// Records that the object store is confirmed to have everything in the local manifest.
+    fn confirm(&self, role: BackupRole) {
+        self.remote
+            .removable_before
+            .store(self.remote.local().manifest.first_unfinished_segment(), Ordering::Release);
+        self.progress.lock().status.role = role;
+    }
+
+    /// Returns the end mark of the local log at `position`, or `None` if the log is shorter than that.
+    fn end_mark(&self, position: LogPosition) -> Result<Option<EndMark>> {
+        let end_mark = end_marks::end_mark(&self.remote.disk, position)?;
+        Ok(end_mark.filter(|_| position <= self.engine.appender.end()))
+    }
+}
+
+impl Uploader {
+    pub(super) fn new(context: Arc<BackupContext>) -> Self {
+        Self {
+            context,
+            draft: ManifestDraft::default(),
+            needs_full_manifest: false,
+            pending_entry: None,
+            last_epoch: 0,
+            last_primary_check: Timestamp(0),
+            left_to_prune: 0,
+            is_index_wanted: false,
+        }
+    }
+
+    /// Continues from `newest` under the WAL tail's epoch, which must already be claimed. Uploads the whole
+    /// log, so that the WAL tail can start out empty regardless of what it contained.
+    pub(super) fn take_over(&mut self, newest: Option<BackupManifest>) -> Result<()> {
+        let context = self.context.clone();
+        let Some(tail) = &context.tail else { return Ok(()) };
+        self.last_epoch = tail.epoch();
+        self.adopt(newest, tail.epoch())?;
+        self.needs_full_manifest = true;
+        let log_end = context.engine.appender.end();
+        while self.upload_next(Urgency::Now)? && context.progress.lock().end < log_end {}
+        context.remote.update(|local| local.has_tail = true)?;
+        tail.reset(log_end.0)?;
+        context.engine.appender.replicate(Replica::new(tail.clone(), context.remote.clone(), log_end));
+        Ok(())
+    }
+
+    /// Stops uploading, because the store has detached from its backup.
+    pub(super) fn detach(&mut self) {
+        self.context.remote.removable_before.store(u32::MAX, Ordering::Release);
+        *self.context.progress.lock() = Progress::default();
+        self.context.progress.lock().status.role = BackupRole::Detached;
+    }
+
+    /// Forces a full manifest to be stored by the next upload.
+    pub(super) fn request_full_manifest(&mut self) {
+        self.needs_full_manifest = true;
+    }
+
+    /// Schedules the files among `objects` to be uploaded again with the next manifest, and returns their
+    /// object names.
+    pub(super) fn schedule_reupload(&mut self, objects: &[String]) -> Vec<String> {
+        let BackupManifest { index, files, .. } = &mut self.draft.manifest;
+        let all_files = index.iter_mut().flat_map(|index| &mut index.files).chain(files);
+        let mut found = Vec::new();
+        for file in all_files.filter(|file| objects.contains(&file.object)) {
+            file.checksum = 0;
+            found.push(file.object.clone());
+        }
+        self.is_index_wanted |= !found.is_empty();
+        found
+    }
+
+    /// Stores the next entry if one is due, and returns true if it did. The entry covers the log up to its
+    /// end, or only the next segment if many are outstanding.
+    pub(super) fn upload_next(&mut self, urgency: Urgency) -> Result<bool> {
+        match self.context.role() {
+            BackupRole::Detached => return Ok(false),
+            BackupRole::Replaced { host } => return Err(replaced_error(&host)),
+            BackupRole::Unknown | BackupRole::Primary => stop::check()?,
+        }
+        let outcome = self.try_upload_next(urgency);
+        self.record_outcome(outcome)
+    }
+
+    fn record_outcome<T>(&self, outcome: Result<T>) -> Result<T> {
+        // A canceled upload says nothing about the health of the object store.
+        if stop::check().is_ok() {
+            let mut progress = self.context.progress.lock();
+            progress.status.error = outcome.as_ref().err().map(|error| match error.hint() {
+                Some(hint) => format!("{error}; {hint}"),
+                None => error.to_string(),
+            });
+            progress.is_unreachable = outcome.as_ref().is_err_and(|error| !error.kind().is_full());
+        }
+        outcome
+    }
+
+    fn try_upload_next(&mut self, urgency: Urgency) -> Result<bool> {
+        let context = self.context.clone();
+        let now = (context.backup.now)();
+        let log_end = context.engine.appender.end();
+        let mut progress = context.progress.lock();
+        let uploaded_end = progress.end;
+        let unsent_since =
+            if log_end > uploaded_end { Some(*progress.unsent_since.get_or_insert(now)) } else { None };
+        let has_failed = progress.status.error.is_some();
+        drop(progress);
+        // Upload right away at startup, because data left by an earlier process may be arbitrarily old.
+        let is_first_attempt = context.role() == BackupRole::Unknown;
+        if is_first_attempt {
+            self.connect()?;
+        }
+        let is_retry = self.pending_entry.is_some();
+        if is_retry {
+            self.store_entry()?;
+        }
+        let interval_ns = context.backup.settings.interval_ns;
+        let is_late = unsent_since.is_some_and(|unsent_since| {
+            has_elapsed(unsent_since, (interval_ns - UPLOAD_MARGIN_NS).max(interval_ns / 2), now)
+        });
+        let has_backlog = log_end.segment() > uploaded_end.segment()
+            || context.tail.is_some() && context.unsent_bytes() >= TAIL_UPLOAD_THRESHOLD_BYTES;
+        let is_urgent = is_late || has_backlog || is_first_attempt || urgency == Urgency::Now;
+        let files = self.draft.changed_files(&context.remote, &context.backup.settings.files)?;
+        let is_log_due = is_urgent && log_end > self.draft.manifest.end.position;
+        let is_due = is_log_due || self.needs_full_manifest || !files.is_empty() || self.is_index_due(now);
+        // After a failure, probe with a cheap request first. A full attempt reads and encrypts data and may
+        // take a checkpoint.
+        if has_failed || !is_due && has_elapsed(self.last_primary_check, interval_ns, now) {
+            self.check_not_fenced()?;
+        }
+        if is_due {
+            if self.draft.epoch == 0 {
+                self.claim()?;
+            }
+            self.prepare_entry(&files, now)?;
+            self.store_entry()?;
+        }
+        let mut progress = context.progress.lock();
+        if progress.end >= log_end {
+            progress.unsent_since = (context.engine.appender.end() > progress.end).then_some(now);
+        }
+        Ok(is_due || is_retry)
+    }
+
+    /// Checks that this data directory may continue the backup, and reads the newest manifest.
+    fn connect(&mut self) -> Result<()> {
+        let remote = self.context.remote.clone();
+        let local = remote.local();
+        let known_epoch = self.last_epoch.max(local.manifest.entries.epoch);
+        self.last_epoch = match primaries::last_primary(&remote.objects, known_epoch)? {
+            Some((_, primary)) if primary.token != local.token => return Err(self.replaced_by(primary)),
+            found => found.map_or(0, |(last, _)| last),
+        };
+        self.adopt(primaries::newest_manifest(&remote.objects, self.last_epoch, None)?, 0)
+    }
+
+    /// Claims the next epoch, which makes this process the only writer of the backup.
+    fn claim(&mut self) -> Result<()> {
+        // Check that this directory may continue the backup before writing the epoch marker, and not only
+        // afterwards, so that a stale clone of a data directory cannot fence the original.
+        self.connect()?;
+        let BackupContext { remote, backup, .. } = &*self.context.clone();
+        let next = primaries::unique_epoch(&remote.objects, self.last_epoch)?;
+        let primary = EpochMarker { token: remote.local().token, host: backup.host.clone() };
+        primaries::claim(&remote.objects, self.last_epoch, next, &primary)?;
+        self.last_epoch = next;
+        self.adopt(
+            primaries::newest_manifest(&remote.objects, next, Some(self.draft.manifest.clone()))?,
+            next,
+        )
+    }
+
+    /// Adopts `newest` as the current manifest, provided that the local log extends it.
+    fn adopt(&mut self, newest: Option<BackupManifest>, epoch: u32) -> Result<()> {
+        let context = &self.context;
+        let local = context.remote.local();
+        let store_id = context.engine.segments.format().store_id;
+        let current = newest.unwrap_or_else(|| BackupManifest { store_id, ..BackupManifest::default() });
+        let is_empty = current.segments.is_empty();
+        if current.store_id != store_id {
+            return Err(
+                Error::conflict("the backup belongs to a different drive").with_hint("choose another prefix")
+            );
+        }
+        if current.end.position < local.manifest.end.position && (local.has_holes || !is_empty) {
+            return Err(Error::conflict("the backup is missing data that was uploaded to it").with_hint(
+                "use the bucket and prefix that this drive was backed up to, with all of their objects",
+            ));
+        }
+        if !is_empty && context.end_mark(current.end.position)? != Some(current.end) {
+            return Err(Error::conflict("the backup has changes that are missing from this data directory")
+                .with_hint("restore the drive into an empty folder with `larder up --restore-from`"));
+        }
+        if current.id() != local.manifest.id() {
+            context
+                .engine
+                .reserve
+                .with_reserve(|| context.remote.update(|local| local.manifest = current.clone()))?;
+        }
+        context.update_status(&current);
+        context.confirm(BackupRole::Primary);
+        self.last_primary_check = (context.backup.now)();
+        self.draft = ManifestDraft::new(current, epoch);
+        Ok(())
+    }
+
+    /// Checks that no other server has claimed the backup.
+    fn check_not_fenced(&mut self) -> Result<()> {
+        let remote = &self.context.remote;
+        match primaries::primary(&remote.objects, self.last_epoch + 1)? {
+            // This is our own claim, whose response was lost.
+            Some(next) if self.draft.epoch == 0 && next.token == remote.local().token => {}
+            Some(next) => return Err(self.replaced_by(next)),
+            None => {}
+        }
+        self.last_primary_check = (self.context.backup.now)();
+        Ok(())
+    }
+
+    fn replaced_by(&self, primary: EpochMarker) -> Error {
+        let error = replaced_error(&primary.host);
+        self.context.progress.lock().status.role = BackupRole::Replaced { host: primary.host };
+        error
+    }
+
+    /// Returns the finished segments that compaction has deleted.
+    fn compacted_segments(&self) -> BTreeSet<u32> {
+        let segments = &self.context.engine.segments;
+        let kept: BTreeSet<u32> = segments.numbers().into_iter().chain(segments.missing()).collect();
+        let finished = self.draft.manifest.segments.iter().filter(|(_, segment)| segment.is_finished);
+        finished.map(|(number, _)| *number).filter(|number| !kept.contains(number)).collect()
+    }
+
+    fn is_index_due(&self, now: Timestamp) -> bool {
+        let engine = &self.context.engine;
+        if engine.check_complete().and_then(|()| engine.check_index()).is_err() {
+            return false;
+        }
+        let Some(index) = &self.draft.manifest.index else { return true };
+        let log_growth = self.context.bytes_since(index.complete_to);
+        // Also upload the index if a restore would have to replay a finished segment without a metadata
+        // object, such as a segment of small files, because it would have to download that whole segment.
+        let mut replayed = self.draft.manifest.segments.range(index.complete_to.segment()..);
+        self.is_index_wanted
+            || replayed.any(|(_, segment)| segment.is_finished && segment.meta.is_none())
+            || INDEX_UPLOAD_THRESHOLDS
+                .iter()
+                .any(|(bytes, ns)| log_growth >= *bytes && (*ns == 0 || has_elapsed(index.time, *ns, now)))
+            || log_growth > 0
+                && has_elapsed(index.time, HOUR_NS, now)
+                && !self.compacted_segments().is_empty()
+    }
+
+    /// Uploads the objects for the next entry, and makes that entry pending.
+    fn prepare_entry(&mut self, files: &[(String, Vec<u8>)], now: Timestamp) -> Result<()> {
+        let context = self.context.clone();
+        let BackupContext { engine, remote, .. } = &*context;
+        let unsent = engine.segments.ranges(self.draft.uploaded_end()..engine.appender.end())?;
+        // When far behind, store a manifest after each segment, so that the segment can be offloaded and is
+        // never uploaded twice.
+        let limit = unsent.first().filter(|_| unsent.len() > 2);
+        let limit = limit.map(|(number, range)| LogPosition::new(*number, range.end));
+        let is_index_due = limit.is_none() && self.is_index_due(now);
+        // If the disk is full, skip the index but still upload the log, because that allows space to be
+        // freed.
+        let snapshot =
+            match is_index_due.then(|| IndexSnapshot::take(engine, self.compacted_segments())).transpose() {
+                Err(error) if error.kind().is_full() && !unsent.is_empty() => None,
+                taken => taken?,
+            };
+        let position = limit.unwrap_or_else(|| engine.appender.end());
+        engine.appender.wait_durable(position)?;
+        let end_mark =
+            context.end_mark(position)?.ok_or_else(|| Error::corrupt("the end of the log is missing"))?;
+        let current = &mut self.draft.manifest;
+        let len = (position.0 - current.end.position.0) as usize;
+        self.needs_full_manifest |= snapshot.is_some()
+            || !files.is_empty()
+            || current.entries.epoch != self.draft.epoch
+            || current.entries.last - current.entries.first >= MAX_DELTAS
+            || len > MAX_DELTA_BYTES.saturating_sub(current.delta_bytes.len());
+        if !self.needs_full_manifest {
+            let bytes = engine.segments.read_exact(current.end.position, len)?;
+            current.apply_delta(now, end_mark, &bytes);
+            self.pending_entry =
+                Some(manifest::encode(&BackupEntry::Delta { time: now, end: end_mark, bytes }));
+            return Ok(());
+        }
+        self.draft.upload_log(&engine.segments, remote, position)?;
+        self.draft.upload_files(remote, files)?;
+        if let Some(snapshot) = snapshot {
+            // Trigger a rebuild if the index is damaged. Otherwise no manifest could ever be stored again.
+            self.draft
+                .upload_index(remote, snapshot, now)
+                .inspect_err(|error| engine.report_index_error(error))?;
+            self.is_index_wanted = false;
+        }
+        let ManifestDraft { manifest: current, obsolete, epoch, .. } = &mut self.draft;
+        current.end = end_mark;
+        current.delta_bytes.clear();
+        current.advance(*epoch, now, std::mem::take(obsolete));
+        self.pending_entry = Some(manifest::encode(&BackupEntry::Manifest(Box::new(current.clone()))));
+        self.needs_full_manifest = false;
+        Ok(())
+    }
+
+    /// Stores the pending entry.
+    fn store_entry(&mut self) -> Result<()> {
+        let is_full_manifest = self.draft.manifest.entries.first == self.draft.manifest.entries.last;
+        if is_full_manifest {
+            self.check_own_marker()?;
+        }
+        self.check_not_fenced()?;
+        let BackupContext { engine, remote, tail, .. } = &*self.context;
+        let current = &self.draft.manifest;
+        primaries::store_entry(
+            &remote.objects,
+            current.entries,
+            self.pending_entry.as_deref().unwrap_or_default(),
+        )?;
+        if is_full_manifest {
+            engine.reserve.with_reserve(|| remote.update(|local| local.manifest = current.clone()))?;
+        }
+        self.pending_entry = None;
+        self.context.update_status(current);
+        self.context.confirm(BackupRole::Primary);
+        tail.as_ref().map_or(Ok(()), |tail| tail.trim(current.end.position.0))
+    }
+
+    /// Starts a pruning round once a day, and runs the next batch of the current round.
+    pub(super) fn prune_if_due(&mut self) -> Result<()> {
+        if self.context.role() != BackupRole::Primary {
+            return Ok(());
+        }
+        if self.left_to_prune == 0
+            && has_elapsed(self.draft.manifest.last_pruned, DAY_NS, (self.context.backup.now)())
+        {
+            self.begin_pruning(false)?;
+        }
+        self.prune_batch().map(drop)
+    }
+
+    /// Runs a complete pruning round. Returns the number of objects deleted.
+    pub(super) fn prune(&mut self, force: bool) -> Result<u64> {
+        if self.context.role() != BackupRole::Primary {
+            return Ok(0);
+        }
+        self.begin_pruning(force)?;
+        let mut count = 0;
+        while self.left_to_prune > 0 {
+            count += self.prune_batch()?;
+        }
+        self.upload_next(Urgency::WhenDue).map(|_| count)
+    }
+
+    /// Stores a manifest in this epoch that references none of the expired objects, and selects the pending
+    /// deletions for this round.
+    fn begin_pruning(&mut self, force: bool) -> Result<()> {
+        let now = (self.context.backup.now)();
+        let retention_ns = self.context.backup.settings.retention_ns;
+        let is_expired =
+            |deletion: &&manifest::PendingDeletion| now.0.saturating_sub(deletion.time.0) >= retention_ns;
+        self.left_to_prune = 0;
+        if self.draft.manifest.pending_deletions.first().filter(is_expired).is_none() {
+            return Ok(());
+        }
+        if self.draft.epoch == 0 {
+            self.needs_full_manifest = true;
+            self.upload_next(Urgency::Now)?;
+        }
+        self.draft.manifest.last_pruned = now;
+        self.needs_full_manifest = true;
+        self.upload_next(Urgency::Now)?;
+        let current = &self.draft.manifest;
+        let limit = if force {
+            u64::MAX
+        } else {
+            (current.bytes() + current.pending_deletion_bytes()) / PRUNE_DIVISOR
+        };
+        let mut bytes = 0;
+        for deletion in current.pending_deletions.iter().take_while(is_expired) {
+            if bytes > limit {
+                break;
+            }
+            bytes += deletion.bytes;
+            self.left_to_prune += 1;
+        }
+        Ok(())
+    }
+
+    /// Deletes the next batch of the round. On failure, the batch stays pending deletion.
+    fn prune_batch(&mut self) -> Result<u64> {
+        let count = self.left_to_prune.min(PRUNE_BATCH_SIZE);
+        if count == 0 {
+            return Ok(0);
+        }
+        let names: Vec<String> = self.draft.manifest.pending_deletions[..count]
+            .iter()
+            .flat_map(|deletion| deletion.names())
+            .collect();
+        let ownership_check = self.check_own_marker().and_then(|()| self.check_not_fenced());
+        let objects = &self.context.remote.objects;
+        let deleted = ownership_check.and_then(|()| in_parallel(&names, |name| objects.delete(name)));
+        // This error is not shown in the status, because a bucket that forbids deletion is still a valid
+        // backup. The next round retries.
+        deleted.inspect_err(|_| self.left_to_prune = 0)?;
+        self.draft.manifest.pending_deletions.drain(..count);
+        self.left_to_prune -= count;
+        self.needs_full_manifest |= self.left_to_prune == 0;
+        Ok(names.len() as u64)
+    }
+
+    /// Checks that this epoch's marker still exists. Without it, a restore would not find the backup.
+    fn check_own_marker(&self) -> Result<()> {
+        let remote = &self.context.remote;
+        match primaries::primary(&remote.objects, self.last_epoch)? {
+            Some(primary) if primary.token == remote.local().token => Ok(()),
+            Some(primary) => Err(self.replaced_by(primary)),
+            None => Err(Error::conflict("the backup's objects have been deleted")),
+        }
+    }
+}
+
+/// Returns true if `ns` have passed since `since`, or if the clock was set back.
+fn has_elapsed(since: Timestamp, ns: i64, now: Timestamp) -> bool {
+    now < since || now.0.saturating_sub(since.0) >= ns
+}
+
+fn replaced_error(host: &str) -> Error {
+    Error::conflict(format!(
+        "another server, on {host}, has taken over the backup: this server no longer uploads"
+    ))
+    .with_hint("stop one of them, or choose another prefix for this drive")
+}
